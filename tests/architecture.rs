@@ -79,6 +79,13 @@ const KEYSPACE_EXCEPTIONS: &[(&str, &str)] = &[
     ("keyspace/call/scope", "scripts"),
     ("keyspace/call/undo", "migration"),
 ];
+/// The only files outside the core that know of the gates of old releases: log time, the raise of an old catalog, and restores.
+const HISTORY_READERS: [&str; 4] = [
+    "src/cli/commands/backup/restore.rs",
+    "src/node/replica/leader_time/mod.rs",
+    "src/node/shell/control/preflight/mod.rs",
+    "src/node/shell/control/upgrade.rs",
+];
 /// A folder with more entries needs subfolders.
 const FOLDER_ENTRIES_MAX: usize = 30;
 const FORBIDDEN_NAMES: [&str; 11] =
@@ -374,6 +381,16 @@ fn imports_in_the_lower_half_of_the_keyspace_go_down_only() {
         }
     }
     complain(&wrong);
+}
+
+#[test]
+fn only_replay_knows_the_gates_of_old_releases() {
+    let mut files = sources("src");
+    files.retain(|(path, text)| {
+        !is_test(path) && !path.starts_with("src/core") && without_tests(text).contains("topology::history")
+    });
+    let readers = BTreeSet::from_iter(files.iter().map(|(path, _)| path.to_str().unwrap()));
+    assert_eq!(readers, BTreeSet::from(HISTORY_READERS), "a cluster serves only at `Level::OLDEST` or above");
 }
 
 #[test]

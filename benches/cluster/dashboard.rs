@@ -51,7 +51,7 @@ pub fn main() {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let cluster = Cluster::start(binary(), dir.path(), &names, 3, ["", ""], &[]);
         std::fs::write(dir.path().join("key"), KEY).expect("a file");
-        let args = ["page", "--key", "key", "--listen", &format!("127.0.0.1:{port}")];
+        let args = ["dashboard", "--key", "key", "--listen", &format!("127.0.0.1:{port}")];
         let page = Running::start("", &dir.path().join("page.log"), &binary(), &args).expect("a page");
         wait("the page", || listens(port));
         std::thread::sleep(SETTLING);

@@ -170,7 +170,7 @@ fn status(catalog: &Catalog, node: NodeIndex) -> NodeStatus {
 
 /// `OPERATIONS` requests of so many clients, of each so many in one piece, with answers of some length.
 pub fn turns(of: fn(usize) -> Vec<u8>, clients: usize, depth: usize, answer_bytes: usize) -> Work {
-    work(Proxy::new(Level::FIRST, ClientProtocol::Redis, clients), pieces(of, depth), answer_bytes)
+    work(Proxy::new(Level::OLDEST, ClientProtocol::Redis, clients), pieces(of, depth), answer_bytes)
 }
 
 /// Calls of a script that the proxy knows, one of each of 64 clients.

@@ -105,11 +105,8 @@ pub enum Command {
     Proxy(ProxyArgs),
     /// Show the nodes and shards of a cluster
     Status(StatusArgs),
-    /// Serve the web dashboard: problems, slots, shards and load of the whole cluster (alias: page)
+    /// Serve the web dashboard: problems, slots, shards and load of the whole cluster
     Dashboard(DashboardArgs),
-    /// Alias for `dashboard`
-    #[command(hide = true)]
-    Page(DashboardArgs),
     /// Show the dashboard in a terminal, refreshed every second
     Top(super::commands::top::TopArgs),
     /// Show the slot, shard and replicas of a key
@@ -165,7 +162,7 @@ pub enum Command {
 impl Command {
     /// Whether the command runs a server until it is stopped.
     pub const fn serves(&self) -> bool {
-        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Dashboard(_) | Self::Page(_))
+        matches!(self, Self::Dev(_) | Self::Node(_) | Self::Proxy(_) | Self::Dashboard(_))
     }
 
     /// The default log level. `dev` is quieter, so that bootstrap logs do not bury the instructions for a new user. It prints its
@@ -467,14 +464,11 @@ pub struct MayStopArgs {
 #[derive(Clone, Debug, Args)]
 pub struct UpgradeArgs {
     /// Enable this release's features once every process runs it; earlier releases can no longer join afterwards
-    #[arg(long, conflicts_with = "may_stop")]
+    #[arg(long)]
     pub finish: bool,
-    /// With --finish: continue even if a cache then exceeds its memory limit, and evicts keys
+    /// With --finish: continue even if a cache from an old release exceeds its memory limit, and evicts keys
     #[arg(long, requires = "finish")]
     pub allow_eviction: bool,
-    /// The same as `pontoon may-stop NODE`
-    #[arg(long, value_name = "NODE", value_parser = node_name)]
-    pub may_stop: Option<NodeName>,
     #[command(flatten)]
     pub files: ClusterFiles,
     #[command(flatten)]

@@ -45,7 +45,7 @@ fn inspected_cluster(command: &mut Command) -> Option<&mut ClusterFiles> {
     match command {
         Command::Status(args) => Some(&mut args.files),
         Command::Top(args) => Some(&mut args.files),
-        Command::Dashboard(args) | Command::Page(args) => Some(&mut args.files),
+        Command::Dashboard(args) => Some(&mut args.files),
         Command::Where(args) => Some(&mut args.files),
         _ => None,
     }

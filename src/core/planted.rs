@@ -514,6 +514,8 @@ bugs! {
     SkipLeavesHalfUnnoticed,
     /// A node adopts a catalog that a proxy sends.
     PushedCatalogAdopted,
+    /// A cache evicts keys before its catalog has been raised from an old feature level.
+    EvictsBeforeRaise,
     /// The first election after a restart only adds 1 to the term.
     TermReused,
     /// A replica keeps running although its leader has committed other entries.

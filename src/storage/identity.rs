@@ -16,9 +16,9 @@ use super::error::StorageError;
 use crate::topology::Level;
 use crate::topology::ids::{ClusterId, Incarnation, NodeName, ReplicaId, ShardId};
 
-/// The directory format at the first feature level.
+/// The format of a directory that was never raised above the first feature level.
 const FORMAT_FIRST: u32 = 1;
-/// The format at later feature levels. Earlier releases refuse to open it, as they must.
+/// The format at later feature levels.
 const FORMAT_LEVELS: u32 = 2;
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
@@ -74,11 +74,11 @@ impl DataDir {
             None => {
                 move_former_aside(disk, path)?;
                 let identity = DirectoryIdentity {
-                    format: FORMAT_FIRST,
+                    format: FORMAT_LEVELS,
                     node: node.clone(),
                     incarnation: fresh,
                     cluster: None,
-                    level: Level::FIRST,
+                    level: Level::OLDEST,
                     bootstrapped: BTreeSet::new(),
                 };
                 write_document(disk, &path.join(IDENTITY_FILE), &identity)?;
@@ -91,6 +91,11 @@ impl DataDir {
             disk.sync_dir(path)?;
         }
         Ok(Self { disk: disk.clone(), path: path.to_path_buf(), identity, _lock: lock })
+    }
+
+    /// The feature level of a directory, if it has a readable identity. This changes nothing, and needs no lock.
+    pub fn stored_level(disk: &Disk, path: &Path) -> Option<Level> {
+        read_document::<DirectoryIdentity>(disk, &path.join(IDENTITY_FILE)).ok()?.map(|identity| identity.level)
     }
 
     /// Makes the next `open` move all files into a folder, and begin a new incarnation. Nothing is deleted.
@@ -279,15 +284,13 @@ mod tests {
             document.unwrap().format
         };
         let mut dir = open(&machine, "n1", 7).unwrap();
-        dir.raise_level(Level::FIRST).unwrap();
-        assert_eq!(format(), 1);
-        dir.raise_level(Level(1)).unwrap();
+        dir.raise_level(Level::NEWEST).unwrap();
         assert_eq!(format(), 2);
         drop(dir);
         machine.crash();
         let mut dir = open(&machine, "n1", 8).unwrap();
-        dir.raise_level(Level::FIRST).unwrap();
-        assert_eq!((dir.identity().level, dir.identity().incarnation), (Level(1), Incarnation(7)));
+        dir.raise_level(Level::OLDEST).unwrap();
+        assert_eq!((dir.identity().level, dir.identity().incarnation), (Level::NEWEST, Incarnation(7)));
         dir.raise_level(Level(Level::NEWEST.0 + 1)).unwrap();
         drop(dir);
         let error = open(&machine, "n1", 8).unwrap_err().to_string();

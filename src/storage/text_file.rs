@@ -3,22 +3,28 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
+
 use super::small_file::{FileRead, read_small_blocking};
 use crate::topology::config::FILE_BYTES_MAX;
 
-/// Drops a byte order mark, and converts UTF-16, which Windows PowerShell writes, to UTF-8. Anything else is returned unchanged.
-pub fn decode(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return rest.into(),
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        [1..=0xff, 0, _, 0, ..] => (bytes, u16::from_le_bytes),
-        [0, 1..=0xff, 0, _, ..] => (bytes, u16::from_be_bytes),
-        _ => return bytes.into(),
-    };
-    let (pairs, odd) = rest.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| odd.is_empty()).map_or(Cow::Borrowed(bytes), |text| Cow::Owned(text.into_bytes()))
+const NOT_TEXT: &str = "it is not text, or it is UTF-16 without a byte order mark: save it as UTF-8";
+
+/// Drops a byte order mark, and converts UTF-16, which Windows PowerShell writes, to UTF-8. Other bytes stay, because a password may have
+/// any encoding.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, [u8]>, &str> {
+    let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let rest = &bytes[mark_bytes..];
+    if encoding == UTF_8 {
+        return if rest.contains(&0) { Err(NOT_TEXT) } else { Ok(rest.into()) };
+    }
+    let text = encoding.decode_without_bom_handling_and_without_replacement(rest).ok_or(NOT_TEXT)?;
+    Ok(text.into_owned().into_bytes().into())
+}
+
+/// Like [`decode`], and replaces what is not UTF-8.
+pub fn decode_text(bytes: &[u8]) -> Result<String, &str> {
+    decode(bytes).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Reads a password: the first line of a file or a pipe, without its line ending. Spaces are part of it, but
@@ -34,10 +40,10 @@ pub fn read_password(path: &Path) -> Result<Vec<u8>, String> {
     }
     let bytes = match found.bytes() {
         Ok(bytes) if bytes.len() > FILE_BYTES_MAX => Err("it is too large for a password"),
-        other => other,
+        other => other.and_then(decode),
     };
     let bytes = bytes.map_err(|reason| format!("{file} cannot be read: {reason}"))?;
-    let line: Vec<u8> = decode(bytes).iter().copied().take_while(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+    let line: Vec<u8> = bytes.iter().copied().take_while(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     if line.is_empty() {
         return Err(format!("{file}: the first line is empty: put the password there"));
     }
@@ -69,20 +75,21 @@ mod tests {
             std::fs::write(file.path(), bytes).unwrap();
             read_password(file.path())
         };
-        for mark in ["", "\u{feff}"] {
-            let encodings = |text: &str| -> [Vec<u8>; 3] {
-                let text = format!("{mark}{text}");
-                let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-                [wide(u16::to_le_bytes), wide(u16::to_be_bytes), text.clone().into_bytes()]
-            };
-            for end in ["", "\n", "\r\n", "\r", "\n\n", "\nuser: shop\n"] {
-                for bytes in encodings(&format!("pä€ s {end}")) {
-                    assert_eq!(read(&bytes), Ok("pä€ s ".into()), "{bytes:?}");
-                }
+        let wide = |text: &str, unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
+        let encodings = |text: &str| {
+            let marked = format!("\u{feff}{text}");
+            [wide(&marked, u16::to_le_bytes), wide(&marked, u16::to_be_bytes), marked.into(), text.into()]
+        };
+        for end in ["", "\n", "\r\n", "\r", "\n\n", "\nuser: shop\n"] {
+            for bytes in encodings(&format!("pä€ s {end}")) {
+                assert_eq!(read(&bytes), Ok("pä€ s ".into()), "{bytes:?}");
             }
-            for bytes in encodings("").into_iter().chain(encodings("\r\nhunter2")) {
-                assert!(read(&bytes).unwrap_err().ends_with("the first line is empty: put the password there"));
-            }
+        }
+        for bytes in encodings("").into_iter().chain(encodings("\r\nhunter2")) {
+            assert!(read(&bytes).unwrap_err().ends_with("the first line is empty: put the password there"));
+        }
+        for unmarked in [wide("hunter2", u16::to_le_bytes), wide("hunter2", u16::to_be_bytes), b"\xff\xfeh\0u".into()] {
+            assert!(read(&unmarked).unwrap_err().ends_with("save it as UTF-8"));
         }
         assert_eq!(read(b"p\xe4ss\n"), Ok(b"p\xe4ss".to_vec()));
         assert!(!read_password(Path::new("hunter2")).unwrap_err().contains("hunter2"));

@@ -5,6 +5,7 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+mod unraised;
 
 use std::collections::BTreeSet;
 use std::io::BufReader;
@@ -16,7 +17,9 @@ use std::time::Duration;
 use redis::Value as Reply;
 use serde_json::Value as Json;
 
-use crate::support::{Process, connect, free_ports, metrics, pontoon, until, until_true, until_within, verify};
+use crate::support::{
+    Process, connect, free_ports, metrics, pontoon, printed, until, until_true, until_within, verify,
+};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -46,32 +49,44 @@ fn lock_ports() -> (TcpListener, MutexGuard<'static, ()>) {
 
 /// The processes over a copy of stored data.
 struct Revived {
-    /// The nodes, then a proxy.
-    processes: Vec<Process>,
+    dir: PathBuf,
+    nodes: Vec<Process>,
+    proxy: Option<Process>,
     /// The addresses of their metrics.
     admin: Vec<String>,
 }
 
 impl Revived {
     fn start(dir: &Path) -> Self {
-        let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
-        let config = path("shards.toml");
-        let admin: Vec<String> = free_ports(4).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let start = |args: &[&str], name: &str, admin: &str| {
-            let args = [args, &["--config", &config, "--admin-listen", admin]].concat();
-            Process::start(&args, &dir.join(format!("{name}.log"))).unwrap_or_else(|error| panic!("{name}: {error}"))
-        };
-        let node =
-            |(name, admin): (&&str, &String)| start(&["node", "--name", name, "--data", &path(name)], name, admin);
-        let mut processes: Vec<Process> = NODES.iter().zip(&admin).map(node).collect();
+        Self::start_only(dir, &NODES)
+    }
+
+    /// Starts these nodes, and a proxy.
+    fn start_only(dir: &Path, nodes: &[&str]) -> Self {
+        let mut revived = Self { dir: dir.to_owned(), nodes: Vec::new(), proxy: None, admin: Vec::new() };
+        nodes.iter().for_each(|name| revived.start_node(name));
         // The first requests wait until the nodes have loaded their data and elected leaders.
         let proxy = ["proxy", "--listen", "127.0.0.1:0", "--workers", "1", "--deadline-ms", "30000"];
-        processes.push(start(&proxy, "proxy", &admin[3]));
-        Self { processes, admin }
+        revived.proxy = Some(revived.start_process(&proxy, "proxy"));
+        revived
+    }
+
+    fn start_node(&mut self, name: &str) {
+        let data = self.dir.join(name);
+        let node = self.start_process(&["node", "--name", name, "--data", data.to_str().unwrap()], name);
+        self.nodes.push(node);
+    }
+
+    fn start_process(&mut self, args: &[&str], name: &str) -> Process {
+        let (config, admin) = (self.dir.join("shards.toml"), format!("127.0.0.1:{}", free_ports(1)[0]));
+        let args = [args, &["--config", config.to_str().unwrap(), "--admin-listen", &admin]].concat();
+        let started = Process::start(&args, &self.dir.join(format!("{name}.log")));
+        self.admin.push(admin);
+        started.unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
     fn connect(&self) -> redis::Connection {
-        connect(&self.processes[NODES.len()].address)
+        connect(&self.proxy.as_ref().unwrap().address)
     }
 }
 
@@ -207,34 +222,26 @@ fn samples_of_backup_format_2_restore() {
     }
 }
 
-#[test]
-fn a_backup_of_format_1_is_continued_and_compressed_only_after_the_upgrade() {
-    let (dir, _ports) = (unpack(&samples().join("2"), &[]), lock_ports());
-    let run = |args: &[&str]| succeed(dir.path(), args);
-    let first_ms = || {
-        let found: Json = serde_json::from_str(&run(&["backup", "backup", "--check", "--json"])).unwrap();
-        found["spans"][0]["from_ms"].as_u64().unwrap()
-    };
-    let (before, cluster) = (first_ms(), Revived::start(dir.path()));
-    redis::cmd("DBSIZE").exec(&mut cluster.connect()).unwrap();
-    let continue_in = |format: &str| {
-        run(&["backup", "backup", "--keep", "36500d"]);
-        assert!(std::fs::read(dir.path().join("backup/manifest")).unwrap().starts_with(format.as_bytes()));
-    };
-    continue_in("pontoon backup 1\n");
-    until("the upgrade is finished", || {
-        let output = pontoon().args(["upgrade", "--finish"]).current_dir(&dir).output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
-    });
-    continue_in("pontoon backup 2\n");
-    assert_eq!(first_ms(), before);
+/// Runs a command in this directory, and returns its output or its error.
+fn attempt(dir: &Path, args: &[&str]) -> Result<String, String> {
+    let output = pontoon().args(args).current_dir(dir).output().unwrap();
+    if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(printed(&output)) }
 }
 
-/// Runs a command in this directory, and returns its output.
 fn succeed(dir: &Path, args: &[&str]) -> String {
-    let output = pontoon().args(args).current_dir(dir).output().unwrap();
-    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    attempt(dir, args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
+}
+
+/// What a command prints, whether or not it succeeds.
+fn told(dir: &Path, args: &[&str]) -> String {
+    attempt(dir, args).unwrap_or_else(|error| error)
+}
+
+fn await_level(dir: &Path, level: u8) {
+    until("the feature level", || {
+        let found = status(&dir.join("shards.toml"));
+        if found["level"] == level { Ok(()) } else { Err(told(dir, &["status"])) }
+    });
 }
 
 /// These parts of a sample's data in a new directory; none: all.
@@ -254,8 +261,7 @@ fn restores_and_answers(sample: &Path, expected: &[Json]) {
     let dir = unpack(sample, &["shards.toml", "backup"]);
     let _ports = lock_ports();
     let empty = Revived::start(dir.path());
-    let restore = pontoon().args(["restore", "backup"]).current_dir(&dir).output().unwrap();
-    assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
+    succeed(dir.path(), &["restore", "backup"]);
     // Parameters and holds are not restored.
     let of_data: Vec<Json> = expected
         .iter()
@@ -273,6 +279,7 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let first = Revived::start(dir.path());
     let mut connection = first.connect();
     answers_are_as_written(&mut connection, expected);
+    await_level(dir.path(), 8);
     still_there("metrics.txt", &[], || first.admin.iter().flat_map(|address| metric_types(address)).collect());
     // The list is that of the plain samples. In the releases too, these keys depend on the feature level and on the configuration.
     let absent: &[&str] = if sample.to_string_lossy().ends_with("-plain") {
@@ -280,10 +287,7 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     } else {
         &[".proxies[].users", ".tls.processes[].links"]
     };
-    // Proxies report their offer from level 2, which came with format 3.
-    let is_below_level_2 = sample.file_name().unwrap().to_string_lossy().starts_with(['1', '2']);
-    let absent_until_upgrade: &[&str] = if is_below_level_2 { &[".proxies[].offered_level"] } else { &[] };
-    still_there("status-keys.txt", &[absent, absent_until_upgrade].concat(), || status_keys(&config));
+    still_there("status-keys.txt", absent, || status_keys(&config));
     if sample.ends_with("8") {
         // One is in the catalog's snapshot, and one in its log.
         until_true("both refused backups", || status(&config)["refused_backups"].as_array().map(Vec::len) == Some(2));
@@ -300,11 +304,7 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     assert_eq!(removed, names.len());
     answers_are_as_written(&mut connection, expected);
     // From here on the state is of the newest level.
-    until("the upgrade is finished", || {
-        let mut command = pontoon();
-        let output = command.args(["upgrade", "--finish", "--config"]).arg(&config).output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
-    });
+    until("the upgrade is finished", || attempt(dir.path(), &["upgrade", "--finish"]));
     still_there("status-keys.txt", absent, || status_keys(&config));
     redis::cmd("MSET").arg(&pairs).exec(&mut connection).unwrap();
     redis::cmd("DEL").arg(&names).exec(&mut connection).unwrap();

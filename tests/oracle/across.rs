@@ -62,7 +62,7 @@ pub fn carry_out(
     time: LogTime,
     forks: bool,
 ) -> Vec<u8> {
-    let mut execution = Execution::new(vec![start], keyspace.level(), &owner);
+    let mut execution = Execution::new(vec![start], &owner);
     let (slow_steps, mut trials) = (if forks { 0 } else { u64::MAX }, Vec::new());
     let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
         let step = step.encoded();

@@ -10,7 +10,6 @@ use pontoon::protocol::internal::control::NodeReport;
 use pontoon::topology::assignment::TargetRange;
 use pontoon::topology::catalog::autopilot::{Decision, Motive};
 use pontoon::topology::catalog::slots::SlotChange;
-use pontoon::topology::gates::MEASURED_SLOTS_FROM;
 use pontoon::topology::{CatalogCommand, CatalogOutcome, SLOT_COUNT};
 use serde_json::json;
 
@@ -31,7 +30,7 @@ impl World {
     /// The operator adds `[placement]` to the file.
     pub fn start_autopilot(&mut self) {
         let capacities = vec![1; self.members.len()];
-        self.draft.is_measured = self.catalog.level >= MEASURED_SLOTS_FROM;
+        self.draft.is_measured = true;
         self.propose(|draft| draft.capacities = Some(capacities));
         self.schedule(ROUND_US, Due::Plan);
     }

@@ -29,7 +29,6 @@ const FOLLOW_TICKS: usize = 6;
 pub struct Draft {
     version: u64,
     names: u64,
-    has_databases: bool,
     /// Only runs with `disk` have this in the file.
     pub memory: Option<MemoryConfig>,
     /// Set if the file has `[placement]`. The nodes of a shard other than `s1` then give only its number of replicas.
@@ -51,7 +50,7 @@ struct Wanted {
 
 impl Draft {
     /// The initial configuration.
-    pub fn new(shards: &[Vec<usize>], level: Level) -> Self {
+    pub fn new(shards: &[Vec<usize>]) -> Self {
         let wanted = |(number, nodes): (usize, &Vec<usize>)| Wanted {
             name: format!("s{number}"),
             nodes: nodes.clone(),
@@ -61,7 +60,6 @@ impl Draft {
         Self {
             version: 1,
             names: shards.len() as u64,
-            has_databases: level > Level::FIRST,
             memory: None,
             capacities: None,
             is_measured: false,
@@ -97,9 +95,7 @@ impl Draft {
             text += &format!("[[shard]]\nname = \"{name}\"\n{placed}\nweight = {weight}\n");
         }
         text.extend(self.leader_zone.map(|node| format!("[balance]\nleader_zones = [\"n{}\"]\n", node + 1)));
-        if self.has_databases {
-            text += "[databases]\nspread = [0, 2]\n";
-        }
+        text += "[databases]\nspread = [0, 2]\n";
         if let Some(MemoryConfig { limit_bytes, disk_bytes, policy }) = self.memory {
             text +=
                 &format!("[memory]\nlimit = '{limit_bytes}b'\ndisk = {disk_bytes}\npolicy = \"{}\"\n", policy.name());

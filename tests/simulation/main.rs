@@ -63,8 +63,6 @@ use self::setting::Setting;
 use self::tiering::TierCounts;
 use self::workload::{ACCOUNTS, Key, Kind, command};
 use self::world::{Due, World};
-use pontoon::topology::gates::ONCE_FROM;
-use pontoon::topology::gates::{DETACHING_FROM, PLACEMENT_FROM, SEARCH_FROM};
 
 /// How many seconds faults last, and how long a healed cluster may take until every key accepts writes again.
 const FAULTS_S: u64 = 10;
@@ -130,7 +128,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     if choices.has_disk {
         world.plan_disk(seconds * 1_000_000);
     }
-    if setting.catalog.level >= PLACEMENT_FROM && setting.nodes > 3 && choices.has_autopilot {
+    if setting.nodes > 3 && choices.has_autopilot {
         world.start_autopilot();
     }
     (0..setting.nodes).for_each(|node| world.start(node));
@@ -147,17 +145,15 @@ fn run(seed: u64, seconds: u64) -> Report {
     if choices.has_consumers {
         clients.consumers.start(&mut world);
     }
-    if setting.catalog.level >= DETACHING_FROM {
-        clients.takers.start(&mut world);
-    }
-    if !setting.catalog.level.is_first() && choices.has_pipelines {
+    clients.takers.start(&mut world);
+    if choices.has_pipelines {
         workloads::pipelines::Pipelines::start(&mut world);
     }
     // An evicted record lets a retry run again.
-    if setting.catalog.level >= ONCE_FROM && !setting.catalog.memory.config.policy.evicts() && choices.has_payers {
+    if !setting.catalog.memory.config.policy.evicts() && choices.has_payers {
         clients.payers.start(&mut world);
     }
-    if setting.catalog.level >= SEARCH_FROM && !choices.has_disk && choices.has_searchers {
+    if !choices.has_disk && choices.has_searchers {
         clients.searchers.start(&mut world);
     }
     world.schedule(500_000, Due::NextFault);

@@ -96,12 +96,8 @@ impl Setting {
         let shards = if random.per_mille(300) { 3 } else { 2 };
         let replicas = if nodes == 5 && random.per_mille(300) { 5 } else { 3 };
         // Like a cluster created by this release. The others may have their feature level raised during the run.
-        let level = if random.per_mille(600) || cross_shard::is_everywhere() {
-            Level::NEWEST
-        } else {
-            Level(random.below(Level::NEWEST.0.into()) as u8)
-        };
-        let counts_elapsed = level > Level::FIRST && random.per_mille(350);
+        let level = if random.per_mille(600) || cross_shard::is_everywhere() { Level::NEWEST } else { Level::OLDEST };
+        let counts_elapsed = random.per_mille(350);
         let shards: Vec<Vec<usize>> =
             (0..shards).map(|shard| (0..replicas).map(|i| (shard + i) % nodes).collect()).collect();
         Self {
@@ -133,7 +129,7 @@ impl Setting {
 impl Setting {
     /// Two shards on three nodes each, led from different ones, and some clients: for runs that are about one thing.
     pub fn of_two_shards(nodes: usize) -> Self {
-        Self::of_two_shards_at(nodes, Level::FIRST)
+        Self::of_two_shards_at(nodes, Level::OLDEST)
     }
 
     /// The same at any feature level.
@@ -184,7 +180,7 @@ impl Setting {
 }
 
 fn founded(nodes: usize, shards: &[Vec<usize>], level: Level) -> Catalog {
-    let config = ShardsConfig::parse(&Draft::new(shards, level).text(nodes), "shards.toml").expect("a valid file");
+    let config = ShardsConfig::parse(&Draft::new(shards).text(nodes), "shards.toml").expect("a valid file");
     let incarnations = config.nodes.iter().map(|node| (node.name.clone(), INCARNATION)).collect();
     let mut catalog = Catalog::found(ClusterId(7), 42, &config, &incarnations);
     catalog.level = level;

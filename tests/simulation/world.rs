@@ -152,7 +152,7 @@ impl World {
             random,
             catalog: Arc::clone(&setting.catalog),
             autopilot: Default::default(),
-            draft: Draft::new(&setting.shards, setting.catalog.level),
+            draft: Draft::new(&setting.shards),
             has_all_slots: setting.has_all_slots,
             limits: setting.limits,
             deadline_us: setting.deadline_us,

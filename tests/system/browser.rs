@@ -237,9 +237,12 @@ fn with_a_dead_node(browser: &Browser, cluster: &mut Cluster) {
 
 fn on_a_narrow_screen(browser: &Browser, page: &Page) {
     browser.screen(320, true);
-    for (name, path) in
-        [("advice", "/recovery"), ("edit", "/edit?command=remove-shard+c"), ("history", "/history"), ("now", "/")]
-    {
+    for (name, path) in [
+        ("advice", "/operations/recovery"),
+        ("edit", "/edit?command=remove-shard+c"),
+        ("history", "/history"),
+        ("now", "/"),
+    ] {
         browser.open(&page.url(path));
         browser.picture(&format!("phone-{name}"));
         browser.assert_fits(320);

@@ -171,9 +171,9 @@ fn a_refused_file_a_certificate_that_ends_and_an_open_door_are_told() {
 }
 
 #[test]
-fn an_upgrade_is_told_until_it_is_finished_and_the_first_release_can_be_looked_at() {
-    let first = releases::first();
-    let cluster = Cluster::before_init(&first, 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
+fn an_upgrade_is_told_until_it_is_finished_and_the_latest_release_can_be_looked_at() {
+    let old = releases::latest();
+    let cluster = Cluster::before_init(&old, 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
     cluster.init();
     let mut scene = Scene::of(cluster);
     let replace = |cluster: &mut Cluster, program: &str| {
@@ -181,8 +181,8 @@ fn an_upgrade_is_told_until_it_is_finished_and_the_first_release_can_be_looked_a
         program.clone_into(&mut cluster.program);
         cluster.start_node("n1");
     };
-    let open = [("upgrade-open", "the cluster is at level 0", "pontoon upgrade --finish")];
-    scene.provoke(&open, |it| replace(it, program()), |it, ()| replace(it, &first));
+    let open = [("upgrade-open", "the cluster is at level 8", "pontoon upgrade --finish")];
+    scene.provoke(&open, |it| replace(it, program()), |it, ()| replace(it, &old));
     replace(&mut scene.cluster, program());
     scene.await_troubles(&open, true);
     succeed(&scene.cluster, &["upgrade", "--finish"]);

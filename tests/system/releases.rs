@@ -1,8 +1,9 @@
 //! The programs of earlier releases, for tests that run them together with today's. Each is built on first use.
 
-/// The path of release 0.1.0.
-pub fn first() -> String {
-    program_of("0.1.0")
+/// The path of the latest release, from which a rolling upgrade starts.
+pub fn latest() -> String {
+    let last = include_str!("../compat/releases.txt").lines().last();
+    program_of(last.and_then(|line| line.split(' ').next()).expect("a version"))
 }
 
 /// The path of a release that `tests/compat/releases.txt` lists.

@@ -96,7 +96,7 @@ fn a_self_signed_certificate_is_trusted_only_if_it_is_named() {
     let saved = format!("\u{feff}{}", String::from_utf8(public.clone()).unwrap().replace('\n', "\r\n  "));
     let wide: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let joined = [files.read(&["leaf"], "crt").trim_ascii(), saved.as_bytes()].concat();
-    for trusted in [wide, joined, CertificateDer::from_pem_slice(&public).unwrap().to_vec()] {
+    for trusted in [wide, joined] {
         assert_eq!(handshake(&trusted, &public, &files.read(&["bare"], "key"), ["db", "db"]), Ok(()));
     }
 }

@@ -1,4 +1,4 @@
-//! Release 0.8.0 keeps every collection as a tree, and later releases keep small ones flat. Their replicas must still be equal.
+//! Replicas of the latest release and of today's program must be equal, however each keeps its values in memory.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -13,7 +13,7 @@ const COMMANDS_PER_ROUND: usize = 1000;
 #[test]
 fn old_and_new_replicas_are_equal_after_random_commands_of_every_type() {
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3]]);
-    let mut cluster = Cluster::before_init(&releases::program_of("0.8.0"), 3, &text, &[]);
+    let mut cluster = Cluster::before_init(&releases::latest(), 3, &text, &[]);
     cluster.init();
     program().clone_into(&mut cluster.program);
     cluster.nodes.get_mut("n3").unwrap().kill();

@@ -3,7 +3,7 @@
 use redis::Connection;
 
 use crate::releases;
-use crate::support::{Cluster, LONGEST_DEADLINE, config_text, free_ports, program, until, until_bulk};
+use crate::support::{Cluster, LONGEST_DEADLINE, config_text, free_ports, program, until, until_bulk, until_true};
 use crate::upgrade::{restart_by, run};
 
 /// Its limit on data is 48 MiB.
@@ -76,22 +76,19 @@ impl FullNode {
         (Self { cluster, ..self }, text)
     }
 
-    /// Returns why `upgrade --finish` refuses.
+    /// Returns why the cluster stays below feature level 8.
     fn refusal(&self) -> String {
         let text = until("a refusal that names a limit", || {
             let (is_finished, text) = run(&self.cluster, &["upgrade", "--finish"]);
             assert!(!is_finished, "{text}");
-            if text.contains("first configure a limit of") { Ok(text) } else { Err(text) }
+            if text.contains("configure a limit of") { Ok(text) } else { Err(text) }
         });
         assert_eq!(count_keys(&self.cluster), self.keys);
         text
     }
 
-    fn finish(&self, flags: &[&str]) {
-        until("the end of the upgrade", || {
-            let (is_finished, text) = run(&self.cluster, &[&["upgrade", "--finish"], flags].concat());
-            if is_finished { Ok(()) } else { Err(text) }
-        });
+    fn await_raise(&self) {
+        until_true("feature level 8", || self.cluster.status()["level"] == 8);
     }
 
     /// Checks that it takes writes, also after a crash. Returns how many of its old keys are left.
@@ -116,7 +113,7 @@ fn a_full_cache_of_short_values_evicts_only_if_its_operator_accepts_that() {
     node.start_new_release();
     let refusal = node.refusal();
     assert!(refusal.contains("evict") && refusal.contains("--allow-eviction"), "{refusal}");
-    node.finish(&["--allow-eviction"]);
+    until_true("the end of the upgrade", || run(&node.cluster, &["upgrade", "--finish", "--allow-eviction"]).0);
     let keys = node.keys;
     until_bulk("eviction", || {
         let left = count_keys(&node.cluster);
@@ -129,7 +126,7 @@ fn a_full_cache_of_short_values_evicts_only_if_its_operator_accepts_that() {
 fn a_full_store_of_small_hashes_keeps_its_keys_and_gains_room() {
     let mut node = FullNode::of_old_release("noeviction", SMALL_HASH);
     node.start_new_release();
-    node.finish(&[]);
+    node.await_raise();
     let keys = node.keys;
     assert_eq!(node.end(), keys);
 }
@@ -137,16 +134,16 @@ fn a_full_store_of_small_hashes_keeps_its_keys_and_gains_room() {
 #[test]
 fn a_full_backup_restores_whole_into_a_container_of_the_same_size() {
     let (twin, text) = FullNode::of_old_release("allkeys-lru", SHORT_VALUE).restored_twin();
-    assert!(text.contains("stays at feature level 7"), "{text}");
+    assert!(text.contains("evicts nothing"), "{text}");
     let refusal = twin.refusal();
     let limit = refusal.split("a limit of ").last().and_then(|rest| rest.split(' ').next()).unwrap();
     redis::cmd("CONFIG").arg("SET").arg("maxmemory").arg(limit).exec(&mut twin.cluster.connect()).unwrap();
-    twin.finish(&[]);
+    twin.await_raise();
     let keys = twin.keys;
     assert_eq!(twin.end(), keys);
 
     let (twin, text) = FullNode::of_old_release("noeviction", SMALL_HASH).restored_twin();
-    assert!(!text.contains("feature level"), "{text}");
+    assert!(!text.contains("evicts nothing"), "{text}");
     let keys = twin.keys;
     assert_eq!(twin.end(), keys);
 }

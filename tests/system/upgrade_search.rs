@@ -1,4 +1,4 @@
-//! Searches during a rolling upgrade from 0.7.0, and during the way back.
+//! Searches during a rolling upgrade from the latest release, and during the way back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,7 +10,6 @@ use crate::upgrade::{replace, run};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const DOCUMENTS: usize = 120;
-/// From this many dimensions on, a field of 0.7.0 gets a graph on an upgraded node.
 const DIMENSIONS: usize = 256;
 const WORDS: [&str; 5] = ["river", "rivet", "road", "running", "stone"];
 
@@ -37,8 +36,7 @@ fn fill(client: &mut Connection) {
     }
 }
 
-/// Queries whose replies no feature level changes.
-fn stable_queries() -> Vec<Cmd> {
+fn queries() -> Vec<Cmd> {
     let mut nearest = command("FT.SEARCH fixed");
     nearest.arg("*=>[KNN 3 @v $q AS distance]").arg(&["PARAMS", "2", "q"]).arg(vector(0));
     nearest.arg(&["SORTBY", "distance", "RETURN", "1", "distance", "DIALECT", "2"]);
@@ -50,7 +48,6 @@ fn stable_queries() -> Vec<Cmd> {
     ]
 }
 
-/// Queries whose scores may change with feature level 7, but not before.
 fn scored_queries() -> Vec<Cmd> {
     let queries = ["riv*", "%rivem%", "@kind:{k1}", "road|stone"];
     queries.map(|query| command(&format!("FT.SEARCH fixed {query} WITHSCORES NOCONTENT"))).to_vec()
@@ -79,14 +76,11 @@ fn search_until(stop: &AtomicBool, address: &str, queries: &[Cmd], expected: &[V
 
 #[test]
 fn searches_keep_their_results_through_an_upgrade_and_a_rollback() {
-    let old = releases::program_of("0.7.0");
-    // `replace` asks for this release, and building it then would time out the clients.
-    drop(releases::first());
+    let old = releases::latest();
     let text = config_text(1, &free_ports(3), &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]]);
     let mut cluster = Cluster::start_by(&old, 3, &text, &[]);
     fill(&mut cluster.connect());
-    let stable = stable_queries();
-    let all = [stable.clone(), scored_queries()].concat();
+    let all = [queries(), scored_queries()].concat();
     let expected = replies(&all, &mut cluster.connect());
     program().clone_into(&mut cluster.program);
     cluster.start_proxy(&[]);
@@ -98,30 +92,23 @@ fn searches_keep_their_results_through_an_upgrade_and_a_rollback() {
         for address in &proxies {
             scope.spawn(|| search_until(&stop, address, &all, &expected));
         }
-        for (from, to) in [(old.as_str(), program()), (program(), &old), (&old, program())] {
+        for to in [program(), &old, program()] {
             for name in NODES {
-                replace(&mut cluster, name, from, to);
+                replace(&mut cluster, name, to);
             }
             verify(&cluster.dir.path().join("operators.toml"));
         }
     });
 
     drop(cluster.proxies.remove(0));
-    let mut client = cluster.connect();
-    let highlight = command("FT.SEARCH fixed stone HIGHLIGHT SORTBY price RETURN 1 title LIMIT 0 1");
-    assert!(highlight.exec(&mut client).is_err(), "highlights need feature level 7");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = Stop(&stop);
-        scope.spawn(|| search_until(&stop, &proxies[1], &stable, &expected[..stable.len()]));
+        scope.spawn(|| search_until(&stop, &proxies[1], &all, &expected));
         until("the end of the upgrade", || {
             let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
             if finished { Ok(()) } else { Err(text) }
         });
     });
-    let (_, key, fields): (u64, String, Vec<String>) = highlight.query(&mut client).unwrap();
-    assert_eq!(key, "item:4");
-    assert_eq!(fields, ["title", "<b>stone</b> rivet"]);
-    assert_ne!(replies(&all, &mut client), expected, "patterns and tags now have scores");
     cluster.end();
 }

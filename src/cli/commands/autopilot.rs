@@ -20,7 +20,6 @@ use crate::protocol::reports::autopilot::decision_text;
 use crate::topology::catalog::autopilot::Decision;
 use crate::topology::config::edit::{Edit, edited};
 use crate::topology::flag_values::{duration, node_name};
-use crate::topology::gates::PLACEMENT_FROM;
 use crate::topology::{Catalog, NodeName, ShardsConfig};
 
 const NOT_AUTOMATIC: &str = "the accepted shards.toml has no [placement], so all replicas are placed by hand: \
@@ -120,7 +119,6 @@ pub async fn run(args: &AutopilotArgs) -> anyhow::Result<()> {
             args.output.show(&Preview { forecast: &forecast, slot_decisions }, &lines.join("\n"))
         }
         Some(AutopilotAction::Pause { node, time }) => {
-            ensure!(catalog.level >= PLACEMENT_FROM, "run `pontoon upgrade --finish` first");
             pause(args.output, (&operator, &gathered), node.as_ref(), *time).await
         }
         Some(AutopilotAction::Resume { node }) => {

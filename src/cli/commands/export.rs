@@ -116,9 +116,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
         bail!("{name} exists and is not an RDB file, so it is not overwritten: name another file, or remove it");
     }
     let (operator, _, gathered) = args.files.gather("export").await?;
-    if catalog_of(&gathered)?.level.is_first() {
-        bail!("exports require feature level 1: `pontoon upgrade` says how to get there");
-    }
+    catalog_of(&gathered)?;
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
     let usual_modules = if args.loaders.is_some() { LoadedModules::NONE } else { LoadedModules::ALL };

@@ -23,7 +23,6 @@ use crate::cluster::reload::config_file;
 use crate::net::{Clock, Entropy};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, Welcome};
 use crate::protocol::prose::count_of;
-use crate::topology::gates::STANDALONE_DATABASES_FROM;
 use crate::topology::{Catalog, ClusterId, Incarnation, Level, NodeName, ShardsConfig};
 
 /// How long the shards may take to elect their leaders, and the catalog to have all its replicas.
@@ -116,11 +115,14 @@ async fn complete(
     let mut catalog = Catalog::found(ClusterId(entropy.next_u128()), entropy.next(), config, incarnations);
     // Start at the newest feature level: while it was still waiting to be raised, proxies would reject the first clients.
     let gathered = gather(operator, config).await;
-    match crate::cli::status::upgrade::lagging(&gathered, Level::NEWEST).filter(|_| catalog.level < Level::NEWEST) {
-        None => catalog.level = Level::NEWEST,
-        Some(reason) => log.say(&format!("the cluster stays at level {}: {reason}", catalog.level)),
-    }
-    catalog.has_standalone_databases = catalog.level >= STANDALONE_DATABASES_FROM;
+    catalog.level = match crate::cli::status::upgrade::lagging(&gathered, Level::NEWEST) {
+        Some(reason) if config.level < Level::NEWEST => {
+            log.say(&format!("the cluster stays at level {}: {reason}", Level::OLDEST));
+            Level::OLDEST
+        }
+        _ => Level::NEWEST,
+    };
+    catalog.has_standalone_databases = true;
     closing::prepare(operator, &gathered, catalog.level, config).await;
     create(operator, config, &catalog).await?;
     await_leaders(operator, config, catalog.cluster, true, quiet, log).await?;

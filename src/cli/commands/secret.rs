@@ -17,7 +17,7 @@ use crate::net::Entropy;
 use crate::net::tls::{new_secret, secret_lines};
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::{FileRead, read_small};
-use crate::storage::text_file::decode;
+use crate::storage::text_file::decode_text;
 use crate::topology::config::LinkPolicy;
 
 /// `pontoon secret`.
@@ -81,8 +81,8 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
         bail!("{}: there is no such file; name the cluster's secret with --secret", path.display());
     }
     let secrets = fingerprints(path, &found)?;
-    let FileRead::Bytes(bytes) = found else { unreachable!("secrets were read from it") };
-    let known = String::from_utf8_lossy(&decode(&bytes)).into_owned();
+    let bytes = found.bytes().expect("secrets were read from it");
+    let known = decode_text(bytes).expect("secrets were read from it");
     let places: Vec<usize> = secret_lines(&known).map(|(number, _)| number - 1).collect();
     let mut lines: Vec<String> = known.lines().map(str::to_owned).collect();
     let next = match (step, secrets.as_slice()) {
@@ -103,7 +103,7 @@ async fn take(step: Step, args: &SecretArgs, path: &Path) -> Result<&'static str
         }
         _ => bail!("{} has only one secret: run `pontoon secret add` first", path.display()),
     };
-    Replacement::prepare(path, &bytes, &(lines.join("\n") + "\n"))?.finish()?;
+    Replacement::prepare(path, bytes, &(lines.join("\n") + "\n"))?.finish()?;
     Ok(next)
 }
 

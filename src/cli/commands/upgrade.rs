@@ -14,11 +14,10 @@ use crate::cli::status::report::StatusReport;
 use crate::cli::status::upgrade::{lagging, lagging_backups, needed, next_step, outdated_backups};
 use crate::cli::{print, print_json};
 use crate::cluster::client::operator::Operator;
-use crate::cluster::upgrade::{name_of, outgrown_disks};
+use crate::cluster::upgrade::name_of;
 use crate::protocol::internal::control::ControlRequest;
 use crate::protocol::reports::backups::OUTDATED_SILENT_MS;
-use crate::topology::gates::FOOTPRINTS_FROM;
-use crate::topology::{Catalog, Level, NodeName, Release, ShardsConfig};
+use crate::topology::{Catalog, Level, Release, ShardsConfig};
 
 /// The timeout and polling interval with which `--finish` waits for all processes to use the new feature level.
 const SPREAD_MAX: Duration = Duration::from_secs(30);
@@ -57,14 +56,6 @@ struct Process {
 pub async fn run(args: &UpgradeArgs, log: &Log) -> anyhow::Result<()> {
     let (operator, config, gathered) = args.files.gather("upgrade").await?;
     let catalog = catalog_of(&gathered)?;
-    if let Some(node) = &args.may_stop {
-        return may_stop(&gathered, catalog, node, args.output.json);
-    }
-    if catalog.level < FOOTPRINTS_FROM {
-        for warning in outgrown_disks(catalog.memory.config, gathered.reports()) {
-            tracing::warn!("{warning}");
-        }
-    }
     if args.finish {
         if let Some(reason) = lagging(&gathered, Level::NEWEST) {
             bail!("nothing was changed: {reason}");
@@ -134,14 +125,13 @@ fn not_yet_using(gathered: &Gathered, level: Level) -> BTreeSet<String> {
 
 pub async fn run_may_stop(args: &MayStopArgs) -> anyhow::Result<()> {
     let (_, _, gathered) = args.files.gather("may-stop").await?;
-    may_stop(&gathered, catalog_of(&gathered)?, &args.node, args.output.json)
-}
-
-fn may_stop(gathered: &Gathered, catalog: &Catalog, node: &NodeName, json: bool) -> anyhow::Result<()> {
+    let catalog = catalog_of(&gathered)?;
+    let node = &args.node;
+    let json = args.output.json;
     if !catalog.nodes.contains_key(node) {
         bail!("the cluster has no node `{node}`");
     }
-    let needed = needed(gathered, catalog, node).map(|it| it.reason);
+    let needed = needed(&gathered, catalog, node).map(|it| it.reason);
     if json {
         print_json(&serde_json::json!({ "node": node, "may_stop": needed.is_none(), "reason": needed }))?;
     }

@@ -6,7 +6,6 @@ use super::gather::Gathered;
 use crate::net::Clock;
 use crate::protocol::prose::{date, duration};
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
-use crate::topology::gates::BACKUP_RECORDS_FROM;
 
 /// The latest point in time that any backup can restore.
 #[derive(Debug, Serialize)]
@@ -17,12 +16,8 @@ pub struct BackupStatus {
 
 impl BackupStatus {
     /// Returns `None` if nothing can be restored.
-    pub fn of(gathered: &Gathered, backups: &[BackupSummary]) -> Option<Self> {
-        // Nodes of release 0.2.0 report only this time.
-        let may_be_older = gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < BACKUP_RECORDS_FROM);
-        let replicas = gathered.reports().flat_map(|report| &report.replicas).filter(|_| may_be_older);
-        let of_replicas = replicas.filter_map(|replica| replica.activity.backup_until_ms).max();
-        BackupSummary::latest_ms(backups).max(of_replicas).map(Self::until)
+    pub fn of(backups: &[BackupSummary]) -> Option<Self> {
+        BackupSummary::latest_ms(backups).map(Self::until)
     }
 
     fn until(until_ms: u64) -> Self {
@@ -42,7 +37,7 @@ pub fn all(gathered: &Gathered) -> Vec<BackupSummary> {
 }
 
 /// One line for each backup, or one that says that there is none.
-pub fn lines(backups: &[BackupSummary], latest: Option<&BackupStatus>) -> Vec<String> {
+pub fn lines(backups: &[BackupSummary]) -> Vec<String> {
     let line = |backup: &BackupSummary| {
         let until = backup.until_ms.map(|until_ms| BackupStatus::until(until_ms).line());
         let until = until.unwrap_or_else(|| "backup: nothing to restore".to_owned());
@@ -55,16 +50,9 @@ pub fn lines(backups: &[BackupSummary], latest: Option<&BackupStatus>) -> Vec<St
             BackupState::Unrestorable => "waiting for a new full copy",
             BackupState::Stopped => "stopped",
         };
-        match &backup.destination {
-            Some(destination) => format!("{until}, in {destination} ({state})"),
-            None => until,
-        }
+        format!("{until}, in {} ({state})", backup.destination)
     };
-    match (backups, latest) {
-        ([], None) => vec!["backup: none".to_owned()],
-        ([], Some(latest)) => vec![latest.line()],
-        _ => backups.iter().map(line).collect(),
-    }
+    if backups.is_empty() { vec!["backup: none".to_owned()] } else { backups.iter().map(line).collect() }
 }
 
 pub fn refusal_line(destination: &str) -> String {

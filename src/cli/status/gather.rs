@@ -21,7 +21,9 @@ use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::measures::MeasuresReport;
 use crate::protocol::reports::vitals::VitalsReport;
 use crate::topology::compact::CompactSort;
-use crate::topology::{Catalog, CatalogOutcome, ClusterId, NodeName, Revision, ShardId, ShardRecord, ShardsConfig};
+use crate::topology::{
+    Catalog, CatalogOutcome, ClusterId, Level, NodeName, Release, Revision, ShardId, ShardRecord, ShardsConfig,
+};
 
 /// A node that takes longer to accept a connection, or to report its status, counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -108,6 +110,21 @@ impl Gathered {
             Some(ClusterDoubt::Tie(text)) => bail!("{text}"),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if the cluster runs a release from which there is no rolling upgrade to this one.
+    pub fn check_releases(&self) -> anyhow::Result<()> {
+        let old_level = self.catalog.as_ref().map(|catalog| catalog.level).filter(|level| *level < Level::OLDEST);
+        for NodeAnswer { target, report } in &self.answers {
+            let refusal = match report {
+                Ok(report) => old_level.and_then(|level| report.release.check(level).err()),
+                Err(reason) => (self.catalog.is_none() && Release::is_too_old(reason)).then(|| reason.clone()),
+            };
+            if let Some(reason) = refusal {
+                bail!("node `{}` at {}: {reason}", target.node, target.addr);
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless the catalog is confirmed to be that of the file's cluster. Call this before changing it.
@@ -210,7 +227,7 @@ impl Insight {
     }
 }
 
-/// The insights by node. Nodes of older releases provide none.
+/// The insights by node.
 pub type Insights = BTreeMap<NodeName, Insight>;
 
 /// The parameters of one poll of the cluster.
@@ -376,6 +393,7 @@ async fn ask_insight(connection: &mut OperatorConnection, events: usize, samples
 /// The newest catalog. Fails if no node responded, or the cluster has not been created.
 pub fn catalog_of(gathered: &Gathered) -> anyhow::Result<&Catalog> {
     gathered.check_no_tie()?;
+    gathered.check_releases()?;
     match (&gathered.catalog, gathered.first_problem()) {
         (Some(catalog), _) => Ok(catalog),
         (None, _) if gathered.is_stopped_dev() => bail!("no node answered: {START_DEV}"),

@@ -89,7 +89,7 @@ impl ClusterProgress {
         let etas: Option<Vec<u64>> = under_way().map(|status| status.eta_ms).collect();
         let slots_left = moves.iter().map(|status| status.slots_left).sum();
         let slots_done = match catalog.planned_moves.iter().map(PlannedMove::slot_count).sum::<u32>() {
-            // Below feature level 6, only the leaders of the unfinished moves have counts.
+            // The catalog has no record of a move that an old release began.
             0 => moves.iter().map(|status| status.slots_done).sum(),
             planned => planned.saturating_sub(slots_left),
         };

@@ -27,10 +27,8 @@ pub fn outdated_backups(gathered: &Gathered) -> Vec<(String, Release)> {
         Some(until_ms) => format!("the backup process with restore points up to {}", date(until_ms)),
         None => "the backup process that is taking its first full copy".to_owned(),
     };
-    // An older node may drop the release from a backup's report.
-    let upgraded = gathered.reports().filter(|report| report.release.level >= Level::NEWEST);
-    let outdated = BackupReport::outdated(upgraded.flat_map(|report| &report.backups));
-    outdated.into_iter().map(|report| (name(report), report.newest_release())).collect()
+    let outdated = BackupReport::outdated(gathered.reports().flat_map(|report| &report.backups));
+    outdated.into_iter().map(|report| (name(report), report.release.clone())).collect()
 }
 
 /// Like [`lagging`], for backups.
@@ -40,8 +38,32 @@ pub fn lagging_backups(gathered: &Gathered) -> Option<String> {
     (!found.is_empty()).then(|| found.join("; "))
 }
 
+/// What keeps the catalog of an old release from rising by itself, if it has not risen yet.
+pub fn unraised(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    if catalog.level >= Level::OLDEST {
+        return None;
+    }
+    if let Err(error) = gathered.check_releases() {
+        return Some(error.to_string());
+    }
+    let silent = gathered.answers.iter().filter(|answer| answer.report.is_err());
+    let unknown = |node| {
+        format!("node `{node}` does not answer, so its size is unknown: start it, or take it out of shards.toml")
+    };
+    let mut obstacles = Vec::from_iter(silent.map(|answer| unknown(&answer.target.node)));
+    obstacles.extend(outgrown_limits(catalog, gathered.reports()));
+    if obstacles.is_empty() {
+        obstacles.push("the catalog's leader is about to raise it".to_owned());
+    }
+    let effect = if catalog.memory.config.policy.evicts() { ", and eviction is paused" } else { "" };
+    Some(format!("the cluster has not reached level {} yet{effect}: {}", Level::OLDEST, obstacles.join("; ")))
+}
+
 /// The note in `status` about an upgrade: shown at once if releases differ, and after a delay if only `--finish` is missing.
 pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+    if let Some(text) = unraised(gathered, catalog) {
+        return Some(text);
+    }
     let (oldest, newest) =
         (gathered.reports().map(|r| r.release.level).min()?, gathered.reports().map(|r| r.release.level).max()?);
     if oldest < newest {
@@ -129,6 +151,9 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     if catalog.level >= newest {
         return None;
     }
+    if let Some(text) = unraised(gathered, catalog) {
+        return Some(text);
+    }
     let silent = gathered.answers.iter().find(|answer| answer.report.is_err());
     if let Some(node) = silent.map(|answer| &answer.target.node) {
         return Some(format!("start node {node} with release {own}, or take it out of shards.toml"));
@@ -137,15 +162,14 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     // Prefer a node that is not needed, then one that is needed only temporarily.
     let older = older.map(|report| (report, needed(gathered, catalog, &report.node)));
     if let Some((report, needed)) = older.min_by_key(|(_, needed)| needed.as_ref().map(|it| it.is_permanent)) {
-        let replace = replace(&report.node, &report.release, &own);
+        let replace = format!("stop node {} and start it with release {own}", report.node);
         return Some(match needed {
             None => format!("{replace}: all shards are caught up without it"),
             Some(Needed { reason, is_permanent: false }) => format!("wait: {reason}"),
             Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
         });
     }
-    let mut obstacles = lockouts(catalog, newest, gathered.reports());
-    obstacles.extend(outgrown_limits(newest, catalog.memory.config, gathered.reports()));
+    let obstacles = lockouts(catalog, newest, gathered.reports());
     Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
         (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
         (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),
@@ -154,15 +178,4 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
             "`pontoon upgrade --finish`; until then each process can roll back to the previous release".to_owned()
         }
     })
-}
-
-/// The instructions for upgrading a node. The first release does not transfer leadership when it is stopped.
-fn replace(node: &NodeName, runs: &Release, own: &str) -> String {
-    if runs.level.is_first() {
-        format!(
-            "`pontoon evict-leaders {node}`, stop node {node}, start it with release {own}, `pontoon evict-leaders {node} --undo`"
-        )
-    } else {
-        format!("stop node {node} and start it with release {own}")
-    }
 }

@@ -6,6 +6,7 @@ pub mod census;
 mod dial;
 pub mod export;
 pub mod feasibility;
+pub mod old_releases;
 pub mod operator;
 
 pub use dial::{dial, secure};

@@ -23,7 +23,7 @@ use crate::protocol::internal::frame::{
     Assembler, FrameError, Kind, PREAMBLE, put_message, put_numbered, split_frame, split_numbered,
 };
 use crate::protocol::prose::os_reason;
-use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, NodeName, Release, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, ClusterId, Incarnation, Level, NodeName, Release, ShardsConfig};
 
 /// How long a node may take to accept a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -376,6 +376,7 @@ impl OperatorConnection {
         let target = &channel.target;
         let welcome: Welcome = serde_json::from_slice(&payload).map_err(|e| target.refused(e))?;
         target.recognize(&welcome).map_err(|reason| target.refused(reason))?;
+        welcome.release.check(Level::OLDEST).map_err(|reason| target.refused(reason))?;
         Ok(Self { channel, welcome, next_id: 1 })
     }
 

@@ -27,7 +27,6 @@ use crate::cluster::reload::watcher::{ConfigWatcher, WatchEvent, log_wait};
 use crate::net::lock;
 use crate::net::tls::Keyring;
 use crate::topology::config::REDO_AND_RAISE;
-use crate::topology::gates::CONFIRMATIONS_FROM;
 use crate::topology::{Catalog, CatalogOutcome, ConfigError, NodeConfig, ShardsConfig, ShardsFile};
 
 /// The delay before an undecided proposal is retried.
@@ -333,12 +332,9 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
             }
             return false;
         }
-        // The catalog's leader may run a release that does not check this.
-        let opening = (catalog.level < CONFIRMATIONS_FROM).then(|| catalog.unconfirmed_opening(config)).flatten();
-        let outcome = match (standing(&catalog, config), opening) {
-            (FileStanding::Decided(outcome), _) => outcome,
-            (FileStanding::Propose, Some(reason)) => CatalogOutcome::Refused { version: catalog.version, reason },
-            (FileStanding::Propose, None) => {
+        let outcome = match standing(&catalog, config) {
+            FileStanding::Decided(outcome) => outcome,
+            FileStanding::Propose => {
                 self.operator.cluster = Some(catalog.cluster);
                 // If nodes have moved, only the newer file may have their addresses.
                 let targets = Target::of_both(&catalog, config);
@@ -346,7 +342,7 @@ impl<C: Fn() -> Option<Arc<Catalog>>> Reload<C> {
                     Some(confirmation) => confirmation.check(&self.operator, config, &catalog).await,
                     None => true,
                 };
-                // A leader of an older release would refuse such a file for good.
+                // A leader of the previous release would refuse such a file for good.
                 let proposed = match catalog.lacks_level_for(config) {
                     Some(reason) => Ok(CatalogOutcome::Unready { version: catalog.version, reason }),
                     None if !is_confirmed => Err(OperatorError::NoLeader(UNCONFIRMED.to_owned())),

@@ -171,5 +171,5 @@ fn certificate_of(dir: &Path, found: &[FileRead; 3], now: u64) -> Result<Certifi
 }
 
 pub(super) fn text_of<'a>(path: &Path, found: &'a FileRead) -> Result<Cow<'a, [u8]>, String> {
-    found.bytes().map(decode).map_err(|reason| format!("{}: {reason}", path.display()))
+    found.bytes().and_then(decode).map_err(|reason| format!("{}: {reason}", path.display()))
 }

@@ -233,7 +233,6 @@ impl Group {
     /// Handles a message from another replica. An invalid message is dropped as if it were lost.
     pub fn step(&mut self, message: Message) {
         let refused = match message.get_msg_type() {
-            // Leaders of the first release send such appends.
             MessageType::MsgAppend => ready::is_misnumbered(&message),
             MessageType::MsgSnapshot => !self.accepts(&message),
             // A follower whose read is confirmed takes the log's time for recent, but a relay logs no time.

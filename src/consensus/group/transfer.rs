@@ -18,8 +18,8 @@ use crate::topology::{LogIndex, ReplicaId, Term};
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    /// The index of the snapshot that is arriving, and whether leaders are told.
-    incoming: Option<(LogIndex, bool)>,
+    /// The index of the snapshot that is arriving.
+    incoming: Option<LogIndex>,
     /// Whether its sender has been silent for a while.
     is_idle: bool,
     /// The followers whose transfers this leader has inherited.
@@ -34,7 +34,7 @@ fn is_response(message: &Message) -> bool {
 
 impl Transfers {
     pub fn attach(&self, message: &mut Message) {
-        if let Some((index, true)) = self.incoming
+        if let Some(index) = self.incoming
             && !self.is_idle
             && is_response(message)
         {
@@ -55,8 +55,8 @@ impl Transfers {
 
 impl Group {
     /// Notes that a snapshot at `index` is arriving.
-    pub const fn begin_receiving(&mut self, index: LogIndex, tells_leaders: bool) {
-        (self.transfers.incoming, self.transfers.is_idle) = (Some((index, tells_leaders)), false);
+    pub const fn begin_receiving(&mut self, index: LogIndex) {
+        (self.transfers.incoming, self.transfers.is_idle) = (Some(index), false);
     }
 
     /// Notes that the sender may be gone, or that it has resumed. No leader waits for an idle one.

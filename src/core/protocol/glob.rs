@@ -10,7 +10,7 @@
 use std::cell::Cell;
 
 use crate::topology::Level;
-use crate::topology::gates::GLOB_BOUNDED_FROM;
+use crate::topology::history::GLOB_BOUNDED_FROM;
 
 /// The steps that a [`Matcher`] starts with. One step compares one byte of the pattern.
 const STEPS_AT_START: u64 = 1_000_000;

@@ -1,7 +1,7 @@
 //! Wire formats without I/O: RESP, the protocols of memcached, beanstalkd and Tarantool, the internal
 //! frames, the command table and error messages.
 
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 pub mod access;
 pub mod beanstalk;
 pub mod command;
@@ -26,7 +26,7 @@ pub mod tarantool;
 pub mod wire;
 pub mod work_limit;
 
-/// The Redis version whose commands Pontoon has at a feature level. Clients choose their commands by it.
+/// The Redis version whose commands Pontoon has at a feature level. A proxy of Redis servers has the first. Clients choose their commands by it.
 pub fn redis_version(level: crate::topology::Level) -> &'static str {
     if level >= REDIS_8_FROM { "8.8.0" } else { "7.2.6" }
 }

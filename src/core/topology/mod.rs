@@ -9,6 +9,7 @@ pub mod config;
 mod database;
 pub mod flag_values;
 pub mod gates;
+pub mod history;
 pub mod ids;
 pub mod level;
 mod moving;

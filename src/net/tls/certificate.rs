@@ -131,11 +131,8 @@ pub(super) fn may_issue(trusted: &CertificateDer<'_>) -> bool {
     !matches!(parsed.tbs_certificate().get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if !constraints.ca)
 }
 
-/// Parses the certificates in a PEM file, which must have at least one, or a single certificate in DER format.
+/// Parses the certificates in a PEM file, which must have at least one.
 pub(super) fn certificates(pem: &[u8], file: &'static str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    if X509::from_der(pem).is_ok() {
-        return Ok(vec![pem.to_vec().into()]);
-    }
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tidied(pem)).collect();
     all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::Malformed(file))
 }

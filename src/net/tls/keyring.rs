@@ -72,10 +72,9 @@ struct PolicySource {
 }
 
 impl TlsCredentials {
-    /// The key for outgoing links. The first release does not answer a TLS `ClientHello`, so there is no key while a peer may run it.
+    /// The key for outgoing links.
     pub fn link_key(&self) -> Option<&LinkKey> {
-        let may_be_older = self.accepted.is_some_and(|it| it.level.is_first()) && !self.demands_secret();
-        self.keys.first().filter(|_| !may_be_older)
+        self.keys.first()
     }
 
     /// Whether the file says `links = "secret"`.

@@ -44,10 +44,7 @@ fn link(connecting: &LinkKey, accepting: &LinkKey) -> io::Result<[End; 2]> {
 fn files_of_secrets_are_read_as_people_save_them_and_errors_quote_nothing() {
     let (one, two) = (secret(1), secret(2));
     let read = |text: &str| read_secrets(text).map(|keys| keys.iter().map(|key| key.fingerprint).collect::<Vec<_>>());
-    assert_eq!(
-        read(&format!("\u{feff}# ours\r\n {one} \r\n\r\n{two}")),
-        Ok(vec![key(1).fingerprint, key(2).fingerprint])
-    );
+    assert_eq!(read(&format!("# ours\r\n {one} \r\n\r\n{two}")), Ok(vec![key(1).fingerprint, key(2).fingerprint]));
     assert_eq!(read("# none\n"), Err(SecretError::Empty));
     assert_eq!(read(&format!("{one}\ncorrect horse")), Err(SecretError::Foreign(2)));
     assert_eq!(read(&format!("{one}\n").repeat(9)), Err(SecretError::TooMany));
@@ -173,13 +170,11 @@ fn a_process_with_the_secret_does_not_fall_back_to_plaintext_towards_another_mac
 }
 
 #[test]
-fn an_older_catalog_opens_nothing_and_the_first_release_is_sent_no_greeting() {
+fn an_older_catalog_opens_nothing() {
     let keyring = Keyring::default();
     keyring.update(|credentials| credentials.keys = vec![key(1), key(2)]);
-    keyring.follow(&catalog(1, Level::FIRST, LinkPolicy::Any));
-    assert!(keyring.load().link_key().is_none());
-    keyring.follow(&catalog(3, Level(1), LinkPolicy::Secret));
-    keyring.follow(&catalog(2, Level(1), LinkPolicy::Any));
+    keyring.follow(&catalog(3, Level::OLDEST, LinkPolicy::Secret));
+    keyring.follow(&catalog(2, Level::OLDEST, LinkPolicy::Any));
     let proven = [None, Some(1), Some(2), Some(3)].map(|seed| seed.map(|seed| key(seed).fingerprint));
     assert_eq!(proven.map(|proven| keyring.load().admits_link(proven, Origin::Local)), [false, true, true, false]);
     assert_eq!(proven.map(|proven| keyring.load().renewal(proven).is_some()), [true, false, true, true]);

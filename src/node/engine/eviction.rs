@@ -21,7 +21,7 @@ use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::gates::IDLE_TIMES_FROM;
-use crate::topology::{LogIndex, LogTime, MemoryRecord, ReplicaId, ShardId};
+use crate::topology::{LogIndex, LogTime, ReplicaId, ShardId};
 
 /// Advisory messages to a peer are dropped while more than this is queued for it.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -72,10 +72,11 @@ pub(super) struct Eviction {
 impl Engine {
     /// Applies the catalog's memory limit and eviction policy.
     pub(super) fn configure_memory(&mut self) {
-        let catalog = self.catalog.as_ref().filter(|_| !self.level.is_first());
-        let record = catalog.map_or_else(MemoryRecord::default, |catalog| catalog.memory);
-        if self.shared.memory.configure(record, (self.revision(), self.level)) {
-            tracing::info!("memory: {}", record.config);
+        if let Some(catalog) = &self.catalog
+            && self.shared.memory.follow(catalog)
+        {
+            let is_paused = catalog.pauses_eviction() && catalog.memory.config.policy.evicts();
+            tracing::info!("memory: {}{}", catalog.memory.config, if is_paused { "; eviction is paused" } else { "" });
         }
         self.replicas.values_mut().for_each(|replica| replica.follow_policy());
         self.weigh_memory();
@@ -267,8 +268,7 @@ impl Engine {
 
     /// Sends a best-effort message to a replica on another node.
     fn advise(&mut self, to: ReplicaId, kind: Kind, shard: ShardId, body: &[u8]) {
-        let takes =
-            |peer: &&mut PeerOutbox| peer.connected && !peer.level.is_first() && peer.frame_bytes() < BACKLOG_BYTES_MAX;
+        let takes = |peer: &&mut PeerOutbox| peer.connected && peer.frame_bytes() < BACKLOG_BYTES_MAX;
         if let Some(peer) = self.peers.outbox_of(to).filter(takes) {
             put_numbered(&mut peer.frames, kind, shard.0, body);
         }

@@ -63,7 +63,7 @@ impl Engine {
             let is_wrong = is_unfit || is_far && replica.shard() != ShardId::CATALOG;
             // After so long without a leader, one on an unsuitable node is acceptable.
             let spares = replica.reads().is_leaderless_for(LEADERLESS_MAX, now) && !health.must_not_lead();
-            let may_relay = health.may_relay(replica.group().members(), replica.log().entry_level());
+            let may_relay = health.may_relay(replica.group().members());
             let relays = may_relay && replica.reads().is_leaderless_for(RELAY_AFTER, now);
             replica.group_mut().relay_only(may_relay);
             replica.group_mut().stand_back((evicted || is_wrong) && !spares && !relays);

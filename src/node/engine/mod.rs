@@ -54,7 +54,6 @@ use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::MarkId;
 use crate::random::Random;
 use crate::storage::WriteBatch;
-use crate::topology::gates::{FRESH_TERMS_FROM, LOG_PIECES_FROM};
 use crate::topology::{Catalog, CatalogCommand, Level, LogTime, NodeName, ReplicaId, Revision, ShardId, Slot};
 use activity::Timer;
 use admission::can_be_logged;
@@ -128,15 +127,17 @@ pub struct Engine {
 impl Engine {
     /// Creates an engine without replicas. `seed` seeds the random bits of entries.
     pub fn new(node: NodeName, options: EngineOptions, resources: &Resources, seed: u64) -> Self {
+        let mut log = LogBuffer::default();
+        log.split_above(options.log_piece_bytes);
         Self {
             configured: options,
             options,
             replicas: Replicas::default(),
             conditions: Arc::default(),
             catalog: None,
-            level: Level::FIRST,
+            level: Level::OLDEST,
             run_queue: RunQueue::default(),
-            log: LogBuffer::default(),
+            log,
             peers: Peers::new(node),
             timer: Timer::default(),
             shared: Shared {
@@ -219,12 +220,7 @@ impl Engine {
     /// Raises the feature level for logging and sending. The level must already be durable on this node.
     pub fn adopt_level(&mut self, level: Level) {
         self.level = self.level.max(level);
-        self.shared.watch.adopt_level(self.level);
-        if self.level >= LOG_PIECES_FROM {
-            self.log.split_above(self.options.log_piece_bytes);
-        }
         self.replicas.values_mut().for_each(|replica| replica.log_mut().adopt_level(self.level));
-        self.configure_memory();
     }
 
     /// Whether a proxy's request passes the validation in `admission`.
@@ -360,9 +356,7 @@ impl Engine {
                 replica.abandon(RefusalReason::Loading, &mut turn);
                 continue;
             }
-            if self.level >= FRESH_TERMS_FROM {
-                replica.group_mut().set_wall_clock(wall);
-            }
+            replica.group_mut().set_wall_clock(wall);
             (0..passed.min(activity::TICKS_OF_SLEEP)).for_each(|_| replica.group_mut().tick());
             let is_data = replica.shard() != ShardId::CATALOG;
             replica.group_mut().defer_commit_notices(defers_commits && is_data);
@@ -391,7 +385,7 @@ impl Engine {
                 members::reconcile((replica.shard(), replica.id()), replica.group_mut(), catalog);
             }
             let is_idle = !probes && replica.is_idle(catalog) && !replica.is_snapshot_due(&self.options, per_thread);
-            if !(is_idle && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
+            if !(is_idle && self.peers.send_heartbeats(replica, self.options.window_bytes_max)) {
                 self.run_queue.push(replica);
             }
         }
@@ -665,7 +659,7 @@ impl Engine {
             let Some(node) = self.peers.homes().get(&ReplicaId(message.to)) else { return };
             return snapshots::send_snapshot(replica, node.clone(), message, point.index);
         }
-        self.peers.send(self.level, replica, &mut message);
+        self.peers.send(replica, &mut message);
     }
 
     fn leadership_changed(&mut self, replica: &Replica) {

@@ -16,7 +16,7 @@ use crate::node::replica::MoveEnvelope;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::term_check::TermCheck;
 use crate::protocol::wire::Wire;
-use crate::topology::{Catalog, Level, NodeName, ReplicaId, ShardId, Term};
+use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
 /// The most bytes queued for a peer. A peer that lets this much accumulate is effectively unreachable.
 const PEER_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -75,8 +75,6 @@ pub struct PeerOutbox {
     term_checks: Vec<u8>,
     /// Whether there is a connection. Without one, messages are dropped, and Raft resends them.
     pub connected: bool,
-    /// The node's feature level.
-    pub level: Level,
     /// Large messages, whose chunks are interleaved with `frames`.
     pub long: LongMessages,
     /// Bytes of earlier frames, from all engines, that the link has not sent yet.
@@ -184,8 +182,8 @@ impl Peers {
         self.local_messages.pop_front()
     }
 
-    /// Queues any Raft message but a snapshot. `level` is the cluster's feature level.
-    pub fn send(&mut self, level: Level, from: &Replica, message: &mut Message) {
+    /// Queues any Raft message but a snapshot.
+    pub fn send(&mut self, from: &Replica, message: &mut Message) {
         let entries_bytes_max = self.entries_bytes_max;
         let Some(outbox) = self.outbox_of(ReplicaId(message.to)) else { return };
         // Heartbeats, votes and ReadIndex messages still pass.
@@ -194,10 +192,8 @@ impl Peers {
         if !outbox.connected || has_no_room || outbox.frame_bytes() + outbox.long.bytes() > PEER_BYTES_MAX {
             return;
         }
-        if level > Level::FIRST {
-            from.group().annotate(message);
-        }
-        if outbox.level > Level::FIRST && outbox.long.want(from.shard(), message) {
+        from.group().annotate(message);
+        if outbox.long.want(from.shard(), message) {
             return outbox.long.put(from.shard(), message);
         }
         put_message(&mut outbox.frames, Kind::Raft, |out| {
@@ -224,9 +220,9 @@ impl Peers {
     }
 
     /// Sends a group's heartbeats or its responses to them, if it has no other work. Returns `false` if it needs a turn.
-    pub fn send_heartbeats(&mut self, level: Level, from: &mut Replica, window_bytes_max: usize) -> bool {
+    pub fn send_heartbeats(&mut self, from: &mut Replica, window_bytes_max: usize) -> bool {
         let Some(mut messages) = from.group_mut().take_heartbeats(window_bytes_max) else { return false };
-        messages.iter_mut().for_each(|message| self.send(level, from, message));
+        messages.iter_mut().for_each(|message| self.send(from, message));
         true
     }
 }
@@ -277,7 +273,7 @@ impl Engine {
                 if replica.group().conflict().is_some() {
                     return self.give_up_history(shard);
                 }
-                if !(is_routine && self.peers.send_heartbeats(self.level, replica, self.options.window_bytes_max)) {
+                if !(is_routine && self.peers.send_heartbeats(replica, self.options.window_bytes_max)) {
                     self.run_queue.push(replica);
                 }
             }
@@ -306,12 +302,12 @@ impl Engine {
     }
 
     /// Called when a connection to a node is established, with the feature level and lease support from its handshake.
-    pub fn peer_connected(&mut self, node: &NodeName, level: Level, keeps_leases: bool) {
+    pub fn peer_connected(&mut self, node: &NodeName, keeps_leases: bool) {
         self.peers.down.remove(node);
         for keyspace in self.replicas().filter_map(|replica| replica.keyspace()) {
             keyspace.note_absence();
         }
-        self.peers.outboxes.insert(node.clone(), PeerOutbox { connected: true, level, ..PeerOutbox::default() });
+        self.peers.outboxes.insert(node.clone(), PeerOutbox { connected: true, ..PeerOutbox::default() });
         if keeps_leases {
             self.peers.lease_keepers.insert(node.clone());
         } else {

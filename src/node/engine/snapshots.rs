@@ -16,7 +16,6 @@ use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::machine::Machine;
 use crate::node::replica::Replica;
 use crate::planted::{self, Bug};
-use crate::topology::gates::TRANSFERS_INHERITED_FROM;
 use crate::topology::{LogIndex, NodeName, ReplicaId, ShardId};
 
 /// After a snapshot ran out of disk space, none is written or received for that shard for this many ticks.
@@ -249,8 +248,7 @@ impl Engine {
         if self.snapshots.finds_no_room(shard, self.timer.ticks()) {
             return Err("its disk was recently full");
         }
-        let tells_leaders = replica.log().level() >= TRANSFERS_INHERITED_FROM;
-        replica.group_mut().begin_receiving(point.index, tells_leaders);
+        replica.group_mut().begin_receiving(point.index);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use crate::node::options::EngineOptions;
 use crate::node::replica::Replica;
 use crate::node::spool::{SpoolJob, SpoolJobDone};
 use crate::protocol::internal::backup::BackupProgress;
-use crate::topology::{Level, ReplicaId, ShardId};
+use crate::topology::{ReplicaId, ShardId};
 
 /// A spool may hold this fraction of its shard's data: beyond that a snapshot is not much more expensive.
 const DATA_SHARE: u64 = 4;
@@ -25,10 +25,7 @@ pub(super) fn limit_spool(replica: &mut Replica, options: &EngineOptions, disk: 
     let room = disk.free_bytes.map_or(u64::MAX, |free| {
         free.saturating_add(usage.bytes - usage.unwritten_bytes).saturating_sub(disk.wanted_bytes + SPARE_BYTES)
     });
-    // At the first feature level, followers are not told what other members lack.
-    let knows_needs = replica.log().level() > Level::FIRST || replica.group().leads_surely();
     let wanted = options.spool_bytes.max(replica.machine().price_bytes() / DATA_SHARE);
-    let room = if knows_needs { room } else { 0 };
     let factor = if replica.is_throttled() { SLOWED_FACTOR } else { 1 };
     replica.group_mut().limit_spool(wanted.saturating_mul(factor).min(room));
     wanted.min(room)

@@ -1,12 +1,12 @@
 //! Shows a watchdog which entry each engine is applying. An engine that loops in an entry cannot report that itself.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use crate::net::lock;
 use crate::protocol::reports::poison::EntryPlace;
-use crate::topology::{Level, LogIndex, ReplicaId, ShardId};
+use crate::topology::{LogIndex, ReplicaId, ShardId};
 
 /// The watches of a node's engines. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,6 @@ struct Published {
     shard: AtomicU64,
     replica: AtomicU64,
     is_starting: AtomicBool,
-    level: AtomicU8,
     index: AtomicU64,
     part: AtomicU32,
 }
@@ -37,8 +36,6 @@ pub struct Applying {
     pub replica: ReplicaId,
     pub place: EntryPlace,
     pub is_starting: bool,
-    /// The cluster's feature level.
-    pub level: Level,
     run: u64,
 }
 
@@ -55,10 +52,6 @@ impl ApplyWatches {
 }
 
 impl ApplyWatch {
-    pub fn adopt_level(&self, level: Level) {
-        self.0.level.store(level.0, Relaxed);
-    }
-
     #[inline]
     pub fn begin_run(&self, shard: ShardId, replica: ReplicaId, is_starting: bool) {
         self.0.shard.store(shard.0, Relaxed);
@@ -85,13 +78,12 @@ impl ApplyWatch {
     }
 
     fn sample(&self) -> Option<Applying> {
-        let Published { run, shard, replica, is_starting, level, index, part } = &*self.0;
+        let Published { run, shard, replica, is_starting, index, part } = &*self.0;
         let applying = Applying {
             shard: ShardId(shard.load(Relaxed)),
             replica: ReplicaId(replica.load(Relaxed)),
             place: EntryPlace { index: LogIndex(index.load(Relaxed)), part: part.load(Relaxed) },
             is_starting: is_starting.load(Relaxed),
-            level: Level(level.load(Relaxed)),
             run: run.load(Relaxed),
         };
         (applying.run % 2 == 1 && applying.place.index.0 > 0).then_some(applying)

@@ -15,9 +15,6 @@
 //! A command is accepted while usage is within the limit, however much it adds, so one command may exceed it. To keep many concurrent ones
 //! from doing so, each leader logs a ceiling with its share of the [`Headroom`] (docs/internals/memory.md).
 //!
-//! Below feature level 4, growth is predicted instead. A short command that creates a large value ([`Reach`]) is charged that value's size
-//! until it is applied, once per key, and a transaction is accepted if each of its commands would be, in sequence.
-//!
 //! Under an eviction policy, memory is full only when nothing is left to evict. Eviction is driven by applied writes, not by those in
 //! flight, which may only replace data. So a node can briefly exceed its limit, and writers wait if the overshoot gets too large.
 //!
@@ -35,7 +32,6 @@
 //! - While memory is full, writes that do not count as adding data still run, such as `EXPIRE`, `XREADGROUP` (1,000
 //!   entries at a time) and scripts that begin by deleting. None of these may add data while a member is critical.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
@@ -49,7 +45,7 @@ use super::reclaiming::FrozenCopies;
 use super::reservations::{Reservation, Reservations};
 use super::settings::Settings;
 use super::weight::Weight;
-use crate::keyspace::{Keyspace, LocalSizing, Reach, put_rejected, record_slot};
+use crate::keyspace::{LocalSizing, put_rejected, record_slot};
 use crate::net::lock;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
@@ -59,11 +55,8 @@ use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
 use crate::protocol::reports::memory::{CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::gates::MACHINE_LIMITS_FROM;
-use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
+use crate::topology::{Catalog, EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
-/// The command name's header starts within this many bytes, after the argument count.
-const NAME_AT_MAX: usize = 16;
 /// How far writes may be ahead of eviction, unless the plan allows less. Those in flight have a limit of their own.
 const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
 /// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
@@ -96,8 +89,6 @@ struct OfEngine {
     /// Changes that are not in the node's totals yet, in two's complement.
     data_change: Counter,
     in_flight_change: Counter,
-    /// Keys that unapplied entries will make large.
-    growing: Mutex<BTreeMap<Box<[u8]>, Growing>>,
 }
 
 #[derive(Debug, Default)]
@@ -164,18 +155,6 @@ impl Drop for Tenant {
     }
 }
 
-#[derive(Debug, Default)]
-struct Growing {
-    /// The largest size that one of these entries gives the key.
-    bytes: u64,
-    /// The number of such entries.
-    entries: u32,
-}
-
-/// What a write adds beyond its own length. For each command in order: the key, its resulting size, and how much of that is new.
-#[derive(Debug, Default)]
-pub struct Growth(Vec<(Box<[u8]>, u64, u64)>);
-
 impl Memory {
     /// Starts with no usage. A `limit_bytes` of zero means no limit.
     pub fn new(limit_bytes: u64) -> Self {
@@ -204,16 +183,25 @@ impl Memory {
         self.change(|settings| std::mem::replace(&mut settings.machine_bytes, bytes) != bytes);
     }
 
-    /// Sets the cluster's limit and policy, unless a newer version is set. Returns whether they or their effect changed.
-    pub fn configure(&self, record: MemoryRecord, version: (Revision, Level)) -> bool {
+    /// Sets the catalog's limit and policy, unless those of a newer revision are set. Returns whether they or their effect changed.
+    pub fn follow(&self, catalog: &Catalog) -> bool {
+        self.adopt(catalog.memory, catalog.revision, catalog.pauses_eviction())
+    }
+
+    #[cfg(test)]
+    pub fn configure(&self, record: MemoryRecord, revision: Revision) -> bool {
+        let is_eviction_paused = false;
+        self.adopt(record, revision, is_eviction_paused)
+    }
+
+    fn adopt(&self, record: MemoryRecord, revision: Revision, is_eviction_paused: bool) -> bool {
         self.change(|settings| {
-            if version < settings.version {
+            if revision < settings.revision {
                 return false;
             }
-            let before = (settings.cluster.config, settings.own_limits());
-            settings.version = version;
-            settings.cluster = record;
-            before != (record.config, settings.own_limits())
+            let before = (settings.cluster.config, settings.evicts());
+            *settings = Settings { cluster: record, revision, is_eviction_paused, ..*settings };
+            before != (record.config, settings.evicts())
         })
     }
 
@@ -249,8 +237,8 @@ impl Memory {
 
     /// How the node's keyspaces count their data.
     pub fn sizing(&self) -> LocalSizing {
-        let Settings { version: (_, level), padding_bytes, .. } = *lock(&self.0.node.settings);
-        LocalSizing { level, padding_bytes, frozen_copies: self.frozen_copies().counter() }
+        let padding_bytes = lock(&self.0.node.settings).padding_bytes;
+        LocalSizing { level: Level::OLDEST, padding_bytes, frozen_copies: self.frozen_copies().counter() }
     }
 
     /// `edit` returns whether it changed anything.
@@ -269,7 +257,7 @@ impl Memory {
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
-            node.evicts.store(config.policy.evicts(), Relaxed);
+            node.evicts.store(settings.evicts(), Relaxed);
             node.is_volatile.store(config.policy.is_volatile(), Relaxed);
         }
         changes
@@ -288,7 +276,7 @@ impl Memory {
         lock(&self.0.node.settings).cluster.config.policy
     }
 
-    /// Whether the policy evicts keys.
+    /// Whether the policy evicts keys, and is not paused.
     pub fn evicts(&self) -> bool {
         self.0.node.evicts.load(Relaxed)
     }
@@ -303,7 +291,7 @@ impl Memory {
         let settings = *lock(&self.0.node.settings);
         let MemoryRecord { config, changed, .. } = settings.cluster;
         let OwnLimits { set_bytes: own_limit_bytes, cgroup, machine } = settings.own_limits();
-        let limiting_machine = machine.filter(|_| own_limit_bytes == 0 && settings.version.1 >= MACHINE_LIMITS_FROM);
+        let limiting_machine = machine.filter(|_| own_limit_bytes == 0);
         let evicted_keys = self.0.node.evicted_keys.load(Relaxed);
         MemoryReport {
             used_bytes: self.used_bytes(),
@@ -396,17 +384,8 @@ impl Memory {
 
     /// Whether usage exceeds the limit and eviction cannot help.
     pub fn is_full(&self) -> bool {
-        self.is_full_for(&Growth::default())
-    }
-
-    /// Whether memory is full, or would be before the last command in `growth` runs.
-    pub fn is_full_for(&self, growth: &Growth) -> bool {
         let limit = self.limit_bytes();
-        if limit == 0 {
-            return false;
-        }
-        let before_last = growth.0.split_last().map_or(0, |(_, before)| before.iter().map(|(.., new)| new).sum());
-        self.kept_bytes() + before_last > limit
+        limit > 0 && self.kept_bytes() > limit
     }
 
     /// How much may be added until it is full.
@@ -492,14 +471,6 @@ impl Memory {
         if self.evicts() { self.0.node.pinned_bytes.load(Relaxed) } else { self.used_bytes() }
     }
 
-    /// Adds a command's growth to `growth`, less what in-flight entries and earlier commands already charge for its key.
-    fn add_reach(&self, reach: Reach<'_>, growth: &mut Growth) {
-        let in_flight = lock(&self.0.growing).get(reach.key).map_or(0, |growing| growing.bytes);
-        let before = growth.0.iter().filter(|(key, ..)| **key == *reach.key).map(|(_, bytes, _)| *bytes).max();
-        let known = reach.present_bytes.max(in_flight).max(before.unwrap_or(0));
-        growth.0.push((reach.key.into(), reach.bytes, reach.bytes.saturating_sub(known)));
-    }
-
     /// Records that a keyspace's size changed from `before` to `after`.
     pub fn account(&self, before: u64, after: u64) {
         self.count(&self.0.data_change, after.wrapping_sub(before));
@@ -551,17 +522,11 @@ impl Memory {
         }
     }
 
-    /// Counts an entry and its growth as used until the returned guard is dropped.
-    pub fn carry(&self, bytes: usize, growth: Growth) -> InFlight {
-        let bytes = bytes as u64 + growth.0.iter().map(|(.., new)| new).sum::<u64>();
+    /// Counts an entry as used until the returned guard is dropped.
+    pub fn carry(&self, bytes: usize) -> InFlight {
+        let bytes = bytes as u64;
         self.count(&self.0.in_flight_change, bytes);
-        let note = |(key, bytes, _): (Box<[u8]>, u64, u64)| {
-            let mut all = lock(&self.0.growing);
-            let growing = all.entry(key.clone()).or_default();
-            (growing.bytes, growing.entries) = (growing.bytes.max(bytes), growing.entries + 1);
-            key
-        };
-        InFlight { memory: self.clone(), bytes, growing: growth.0.into_iter().map(note).collect() }
+        InFlight { memory: self.clone(), bytes }
     }
 }
 
@@ -570,47 +535,12 @@ impl Memory {
 pub struct InFlight {
     memory: Memory,
     bytes: u64,
-    growing: Vec<Box<[u8]>>,
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.memory.0.in_flight_change.add(self.bytes.wrapping_neg());
-        for key in &self.growing {
-            let mut all = lock(&self.memory.0.growing);
-            if let Some(growing) = all.get_mut(key) {
-                growing.entries -= 1;
-                if growing.entries == 0 {
-                    all.remove(key);
-                }
-            }
-        }
     }
-}
-
-/// Estimates from the current state what a write adds beyond its own length. Skipped if there is no limit.
-pub fn growth(
-    memory: &Memory,
-    keyspace: &Keyspace,
-    kind: &WriteKind,
-    selection: Selection,
-    body: &[u8],
-    spans: &mut Vec<Span>,
-) -> Growth {
-    let mut growth = Growth::default();
-    let may_reach_far = match kind {
-        _ if memory.limit_bytes() == 0 => false,
-        WriteKind::Command(_) => may_reach_far(body),
-        WriteKind::Transaction(_) => true,
-        WriteKind::Cover(_) | WriteKind::Split(_) | WriteKind::Block(_) | WriteKind::Cancel { .. } => false,
-    };
-    if may_reach_far {
-        kind.body(body).any_selected(selection, spans, |args, selection| {
-            keyspace.reach(args, selection.database).into_iter().for_each(|reach| memory.add_reach(reach, &mut growth));
-            false
-        });
-    }
-    growth
 }
 
 /// What the new keys of a long `MSET` take beyond its length. Its parts are applied one by one, so no grant can roll it back.
@@ -629,18 +559,6 @@ pub fn key_overhead_bytes(memory: &Memory, kind: &WriteKind, body: &[u8], spans:
         spec.is_none()
     });
     keys * KEY_BYTES
-}
-
-/// A fast filter, by name length and first letter, for the commands that [`Store::reach`](crate::keyspace::Store::reach) handles.
-fn may_reach_far(request: &[u8]) -> bool {
-    let Some(at) = request.iter().take(NAME_AT_MAX).position(|byte| *byte == b'$') else { return true };
-    let name = match &request[at + 1..] {
-        [length, b'\r', b'\n', first, ..] => (*length, first.to_ascii_uppercase()),
-        [b'1', b'1', b'\r', b'\n', first, ..] => (b'+', first.to_ascii_uppercase()),
-        [b'1', b'0', b'\r', b'\n', b'B' | b'b', ..] => return true,
-        _ => return false,
-    };
-    matches!(name, (b'4', b'C') | (b'5'..=b'9', b'B') | (b'6' | b'8', b'S') | (b'+', b'S' | b'Z'))
 }
 
 /// Whether a write adds data, and so is rejected while memory is full. `spans` is a scratch buffer.
@@ -692,7 +610,7 @@ mod tests {
         let memory = Memory::new(100);
         memory.account(0, 60);
         assert!(!memory.is_full());
-        let (one, other) = (memory.carry(30, Growth::default()), memory.carry(11, Growth::default()));
+        let (one, other) = (memory.carry(30), memory.carry(11));
         assert_eq!((memory.used_bytes(), memory.is_full()), (101, true));
         drop(one);
         memory.account(60, 89);
@@ -708,7 +626,7 @@ mod tests {
         let mut record = MemoryRecord::default();
         (record.config.limit_bytes, record.config.policy) = (100, EvictionPolicy::AllkeysLru);
         memory.account(0, far);
-        memory.configure(record, (Revision(1), Level::NEWEST));
+        memory.configure(record, Revision(1));
         for (held, stuck, waits) in
             [(far, 0, false), (2 * far, 0, true), (50, 0, false), (far, 0, true), (far, far, false)]
         {
@@ -725,7 +643,7 @@ mod tests {
         let mut admitted = Vec::new();
         for engine in (0..16).map(|_| node.for_engine()) {
             while !engine.is_full() {
-                admitted.push(engine.carry(1024, Growth::default()));
+                admitted.push(engine.carry(1024));
             }
         }
         assert!(admitted.len() as u64 * 1024 <= (1 << 20) + 16 * STEP_BYTES, "{} KiB", admitted.len());
@@ -735,22 +653,37 @@ mod tests {
     fn an_engine_with_an_older_catalog_does_not_undo_a_setting() {
         let (memory, mut newer) = (Memory::new(0), MemoryRecord::default());
         newer.config.limit_bytes = 100;
-        assert!(memory.configure(newer, (Revision(2), Level::NEWEST)));
-        assert!(!memory.for_engine().configure(MemoryRecord::default(), (Revision(1), Level::NEWEST)));
+        assert!(memory.configure(newer, Revision(2)));
+        assert!(!memory.for_engine().configure(MemoryRecord::default(), Revision(1)));
         assert_eq!(memory.limit_bytes(), 100);
     }
 
     #[test]
-    fn a_cache_on_a_plain_machine_gets_a_limit_once_the_feature_level_allows_it() {
+    fn a_cache_on_a_plain_machine_gets_a_limit() {
         let memory = Memory::new(0);
         memory.share_machine(1600 << 20);
         let mut cache = MemoryRecord::default();
         cache.config.policy = EvictionPolicy::AllkeysLru;
-        let steps = [(cache, Level(6), 0), (cache, Level(7), 1024 << 20), (MemoryRecord::default(), Level(7), 0)];
-        for (revision, (record, level, limit_bytes)) in (1..).zip(steps) {
-            assert!(memory.configure(record, (Revision(revision), level)));
+        for (revision, (record, limit_bytes)) in (1..).zip([(cache, 1024 << 20), (MemoryRecord::default(), 0)]) {
+            assert!(memory.configure(record, Revision(revision)));
             assert_eq!([memory.limit_bytes(), memory.report().limit_bytes()], [limit_bytes; 2]);
             assert_eq!(memory.report().cgroup, None);
+        }
+    }
+
+    #[test]
+    fn a_cache_is_full_instead_of_evicting_until_its_catalog_is_raised() {
+        let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n\
+                    [memory]\nlimit = '1mb'\npolicy = 'allkeys-lru'\n";
+        let file = crate::topology::ShardsConfig::parse(text, "f").unwrap();
+        let mut catalog = Catalog::found(crate::topology::ClusterId(1), 0, &file, &Default::default());
+        let memory = Memory::new(0);
+        memory.account(0, 2 << 20);
+        for (level, evicts) in [(Level(7), false), (Level::OLDEST, true)] {
+            catalog.apply(&crate::topology::CatalogCommand::Raise { level, version: 1 });
+            assert!(memory.follow(&catalog));
+            assert_eq!([memory.evicts(), memory.is_cache(), !memory.is_full()], [evicts; 3], "level {level}");
+            assert_eq!(memory.report().config.policy, EvictionPolicy::AllkeysLru);
         }
     }
 

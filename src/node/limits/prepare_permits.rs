@@ -11,11 +11,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::permits::{CLAIM_TIME, CLAIMANTS_MAX, COPIES, Claim, Lane, Permit, Permits};
+use super::permits::{CLAIM_TIME, CLAIMANTS_MAX, COPIES, Lane, Permit, Permits};
 use crate::net::{Moment, lock};
 use crate::protocol::internal::txn::{LockName, Seniority};
-use crate::topology::gates::PREPARE_TURNS_FROM;
-use crate::topology::{Level, ShardId, Term};
+use crate::topology::{ShardId, Term};
 
 type AttemptId = (ShardId, Term, u64);
 
@@ -60,14 +59,7 @@ impl State {
 
 impl PreparePermits {
     /// Claims the permit for operations or answers of this size.
-    pub fn claim(
-        &self,
-        permits: &Permits,
-        name: LockName,
-        operation_bytes: u64,
-        level: Level,
-        now: Moment,
-    ) -> Option<PreparePermit> {
+    pub fn claim(&self, permits: &Permits, name: LockName, operation_bytes: u64, now: Moment) -> Option<PreparePermit> {
         let attempt = attempt_of(name);
         let bytes = COPIES * operation_bytes;
         let mut state = lock(&self.0);
@@ -76,12 +68,8 @@ impl PreparePermits {
         let is_alone = held_bytes.is_some_and(|held| permits.is_nearly_empty_without(Lane::Prepares, *held));
         let permit = if is_alone && reserved_bytes.is_none() {
             permits.force(Lane::Prepares, bytes)
-        } else if level >= PREPARE_TURNS_FROM {
-            permits.take_behind(Lane::Prepares, bytes, reserved_bytes)?
         } else {
-            // Without turns, only its size identifies a retry. The coordinator's smaller transactions must not use up its place.
-            let owner = name.coordinator.get() << 6 | u64::from(bytes.max(1).ilog2());
-            permits.claim(Claim { lane: Lane::Prepares, owner, bytes }, now)?
+            permits.take_behind(Lane::Prepares, bytes, reserved_bytes)?
         };
         *state.held_bytes.entry(attempt).or_default() += bytes;
         Some(PreparePermit { _permit: permit, holders: self.clone(), attempt, bytes })
@@ -136,7 +124,7 @@ mod tests {
     fn m19_without_turns_two_coordinators_with_several_large_parts_each_alternate() {
         let permits = with_free_mib(0);
         let holders = PreparePermits::default();
-        let claim = |name, mib| holders.claim(&permits, name, mib * MIB, Level(6), Moment::default());
+        let claim = |name, mib| holders.claim(&permits, name, mib * MIB, Moment::default());
         let first = claim(name(1, 1, 0), 5).unwrap();
         assert!(claim(name(2, 1, 0), 5).is_none());
         let second = claim(name(1, 1, 1), 5).expect("it is alone");
@@ -152,7 +140,7 @@ mod tests {
         let permits = with_free_mib(40);
         let holders = PreparePermits::default();
         let start = Moment::default();
-        let is_granted = |mib, now| holders.claim(&permits, name(2, 1, 0), mib * MIB, Level::NEWEST, now).is_some();
+        let is_granted = |mib, now| holders.claim(&permits, name(2, 1, 0), mib * MIB, now).is_some();
         holders.note_turn(name(1, 1, 0), seniority(0, 1), 5 * MIB, start);
         assert!(is_granted(5, start));
         assert!(!is_granted(6, start));
@@ -182,7 +170,7 @@ mod tests {
                     prepares.sort_by_cached_key(|_| random.next());
                     for (at, part) in prepares {
                         let bytes = mibs[at as usize] * MIB;
-                        let permit = holders.claim(permits, name(at, round, part), bytes, Level::NEWEST, now);
+                        let permit = holders.claim(permits, name(at, round, part), bytes, now);
                         is_refused[at as usize] |= permit.is_none();
                         held.push(permit);
                     }

@@ -1,7 +1,7 @@
 //! Everything that determines a node's limit on data, and the limit that follows from it.
 
 use crate::protocol::reports::memory::{CacheLimit, CgroupShare, MachineShare, MemoryPlan, OwnLimits, lower_limit};
-use crate::topology::{Level, MemoryRecord, Revision};
+use crate::topology::{MemoryRecord, Revision};
 
 /// However large its arriving replicas are, a cache keeps 1/N of its limit for its data.
 const KEPT_ONE_IN: u64 = 16;
@@ -14,7 +14,9 @@ pub struct Settings {
     pub machine_bytes: u64,
     pub cluster: MemoryRecord,
     /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
-    pub version: (Revision, Level),
+    pub revision: Revision,
+    /// Whether the policy is suspended ([`Catalog::pauses_eviction`](crate::topology::Catalog::pauses_eviction)).
+    pub is_eviction_paused: bool,
     /// The limit that a cache has given itself because it stayed short, or zero.
     pub lowered_limit_bytes: u64,
     /// What a cache keeps free for the replicas that it is about to receive.
@@ -27,7 +29,11 @@ impl Settings {
         let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
         let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit: CacheLimit::None });
         let own = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine };
-        own.under(self.cluster.config, self.version.1)
+        own.under(self.cluster.config)
+    }
+
+    pub const fn evicts(&self) -> bool {
+        self.cluster.config.policy.evicts() && !self.is_eviction_paused
     }
 
     fn lowered_limit_bytes(&self) -> u64 {
@@ -43,7 +49,7 @@ impl Settings {
     pub fn limit_bytes(&self) -> u64 {
         match self.cluster.config {
             config if config.has_disk() => config.disk_bytes,
-            config if !config.policy.evicts() => self.own_limits().limit_bytes(config.limit_bytes),
+            config if !self.evicts() => self.own_limits().limit_bytes(config.limit_bytes),
             _ if self.set_aside_bytes == 0 => self.lowered_limit_bytes(),
             _ => {
                 let bytes = self.divisible_bytes();

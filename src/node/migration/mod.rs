@@ -40,8 +40,7 @@ mod waits;
 
 use crate::keyspace::Step;
 use crate::protocol::internal::migration::{MoveBody, MoveMessage};
-use crate::topology::gates::{MOVE_MEMORY_FROM, MOVE_ROOM_FROM};
-use crate::topology::{Catalog, MoveId, ReplicaId, ShardId};
+use crate::topology::{MoveId, ReplicaId, ShardId};
 
 pub use pace::Bucket;
 pub use pending::{PendingRequest, PendingRequests};
@@ -83,12 +82,6 @@ pub enum MoveAction {
         /// An encoded [`MoveMessage`].
         message: Vec<u8>,
     },
-}
-
-/// Whether a batch reserves room. One that may exceed the limit on data does so only for the memory that it takes (M26).
-pub fn reserves_room(catalog: &Catalog, is_forced: bool) -> bool {
-    let ignores_limit = is_forced || catalog.memory.config.policy.evicts_all_keys();
-    catalog.level >= if ignores_limit { MOVE_MEMORY_FROM } else { MOVE_ROOM_FROM }
 }
 
 pub(super) fn encoded(to: ShardId, from: (ShardId, ReplicaId), id: MoveId, body: MoveBody<'_>) -> Vec<u8> {

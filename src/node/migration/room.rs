@@ -198,10 +198,10 @@ mod tests {
     fn only_an_edit_evicts_and_only_if_no_room_is_being_freed() {
         use crate::node::limits::weight::Weight;
         use crate::topology::config::{EvictionPolicy, MemoryConfig};
-        use crate::topology::{Level, MemoryRecord, Revision};
+        use crate::topology::{MemoryRecord, Revision};
         let memory = Memory::default();
         let config = MemoryConfig { limit_bytes: 6400, policy: EvictionPolicy::VolatileLru, ..MemoryConfig::default() };
-        memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, (Revision(1), Level::NEWEST));
+        memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
         memory.account(0, 6400);
         memory.reweigh(&Weight::default(), &Weight { data_bytes: 6400, evictable_bytes: 1100, ..Weight::default() });
         let at = |second| Moment::at(Duration::from_secs(second));
@@ -231,12 +231,12 @@ mod tests {
     fn m26_a_forced_move_and_that_of_a_cache_ignore_the_limit_but_not_the_memory() {
         use crate::node::limits::weight::Weight;
         use crate::topology::config::{EvictionPolicy, MemoryConfig};
-        use crate::topology::{Level, MemoryRecord, Revision};
+        use crate::topology::{MemoryRecord, Revision};
         let largest_mib = |policy, is_forced, is_local| {
             let memory = Memory::default();
             memory.share_machine(1000 << 20);
             let config = MemoryConfig { limit_bytes: 600 << 20, policy, ..MemoryConfig::default() };
-            memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, (Revision(1), Level::NEWEST));
+            memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
             memory.account(0, 600 << 20);
             let weight = Weight { data_bytes: 600 << 20, evictable_bytes: 600 << 20, ..Weight::default() };
             memory.reweigh(&Weight::default(), &weight);

@@ -27,7 +27,6 @@ use crate::protocol::reports::catch_up::CatchUpReport;
 use crate::protocol::reports::queues::QueueReport;
 use crate::protocol::resp::request::Span;
 use crate::random::Random;
-use crate::topology::gates::DELAYS_FROM;
 use crate::topology::{Catalog, LogIndex, LogTime, ReplicaId, ShardId, ShardRecord, SlotRange};
 
 impl Replica {
@@ -167,12 +166,12 @@ impl Replica {
             fresh: self.reads.is_fresh_for_long(now),
             orphan: self.reads.is_orphan(now),
             leases: self.reads.lease().is_allowed() && self.group().reign().is_some(),
-            delayed: self.is_delayed(now) && self.log.level() >= DELAYS_FROM,
+            delayed: self.is_delayed(now),
             term: self.group().term(),
             leader: self.group().leader(),
             applied: self.applied(),
             committed: self.group().committed(),
-            log_time: self.log.clock().reported(self.machine(), self.log.entry_level(), now, wall),
+            log_time: self.log.clock().reported(self.machine(), now, wall),
         }
     }
 
@@ -275,7 +274,7 @@ impl Replica {
         &mut self.snapshots.room
     }
 
-    /// The memory that a copy of the replica would take, if the feature level lets it say so.
+    /// The memory that a copy of the replica would take, unless its keys go to disk.
     pub fn announced_bytes(&self) -> Option<u64> {
         let keyspace = self.keyspace().filter(|it| it.counts_footprints())?;
         Some(self.machine().bytes() + keyspace.aside_bytes() + self.index_bytes())

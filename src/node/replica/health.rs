@@ -24,8 +24,6 @@ use super::divergence::LEADS_MAX;
 use crate::consensus::Members;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::topology::Level;
-use crate::topology::gates::RELAYS_FROM;
 
 /// The conditions of a replica at one point in time, as [`AppliedLog::health`](super::AppliedLog::health) collects them.
 #[derive(Clone, Copy, Debug)]
@@ -107,10 +105,10 @@ impl ReplicaHealth {
     }
 
     /// Whether it may be elected only to pass on its log, because its store did not open.
-    pub fn may_relay(self, members: &Members, level: Level) -> bool {
+    pub fn may_relay(self, members: &Members) -> bool {
         let is_stopped = self.is_stopped && !planted::is(Bug::StoppedReplicaRelays);
         let has_peers = members.voters.len() > 1;
-        self.has_lost_state() && !is_stopped && !self.has_failed && has_peers && level >= RELAYS_FROM
+        self.has_lost_state() && !is_stopped && !self.has_failed && has_peers
     }
 
     /// Whether it leads although it is damaged, because no other replica has taken over.

@@ -19,7 +19,6 @@ use crate::node::pubsub::LogProgress;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::FeedPosition;
 use crate::protocol::reports::poison::{EntrySummary, PoisonRecord, PoisonStage};
-use crate::topology::gates::DAMAGE_ANNOUNCED_FROM;
 use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Term};
 
 const UNREADABLE: &str = "its replica has no readable data";
@@ -60,7 +59,7 @@ impl AppliedLog {
             group,
             machine,
             backlog: Backlog::default(),
-            level: Level::FIRST,
+            level: Level::OLDEST,
             clock: ShardClock::default(),
             divergence: Divergence::default(),
             damaged: None,
@@ -209,6 +208,12 @@ impl AppliedLog {
         self.level.max(self.machine.level())
     }
 
+    /// Whether the state is below the oldest feature level that is served. A leader's first entry raises it.
+    #[inline]
+    pub(in crate::node) fn is_unraised(&self) -> bool {
+        self.machine.level() < Level::OLDEST
+    }
+
     /// Whether this replica acts as leader: it was elected, and has applied the entries of earlier terms.
     pub(in crate::node) const fn is_leading(&self) -> bool {
         self.clock.leader().is_some()
@@ -221,7 +226,7 @@ impl AppliedLog {
 
     /// Starts or stops acting as leader. Returns whether it did either.
     pub(super) fn follow_leadership(&mut self, turn: &Turn<'_>) -> bool {
-        self.clock.follow_election(&mut self.group, &self.machine, self.level, turn.now);
+        self.clock.follow_election(&mut self.group, &self.machine, turn.now);
         let leads = self.group.leads_surely()
             && !self.health().must_not_lead()
             && self.backlog.first().is_none_or(|(_, term)| term == self.group.term());
@@ -231,7 +236,7 @@ impl AppliedLog {
         if self.group.leads_by_transfer() {
             self.clock.note_recent(&self.machine, turn.now);
         }
-        self.clock.set_leading(leads, &self.machine, self.entry_level(), turn);
+        self.clock.set_leading(leads, &self.machine, turn);
         true
     }
 
@@ -246,8 +251,8 @@ impl AppliedLog {
     }
 
     /// See [`ShardClock::advance`].
-    pub(super) fn advance_clock(&mut self, is_starting: bool, turn: &Turn<'_>) -> bool {
-        self.clock.advance(&self.machine, self.entry_level(), is_starting, turn)
+    pub(super) fn advance_clock(&mut self, is_starting: bool, turn: &Turn<'_>) {
+        self.clock.advance(&self.machine, is_starting, turn);
     }
 
     /// Whether there is expired data that has not been removed.
@@ -343,7 +348,7 @@ impl AppliedLog {
     }
 
     fn announce_damage(&mut self) {
-        self.group.announce_damage(self.health().is_no_copy() && self.entry_level() >= DAMAGE_ANNOUNCED_FROM);
+        self.group.announce_damage(self.health().is_no_copy());
     }
 
     /// Called periodically. A diverged follower requests a snapshot, and a leader returns the checksum entry that is due, if any.

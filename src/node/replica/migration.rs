@@ -22,7 +22,6 @@ use crate::planted::{self, Bug};
 use crate::protocol::internal::control::MovesReport;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::migration::{MoveMessage, set_finish_time};
-use crate::topology::gates::MOVE_STAMPS_FROM;
 use crate::topology::{Catalog, Epoch, ReplicaId, Revision, ShardId, Slot, SlotEpoch, SlotLocation, SlotRange};
 
 /// The size of unserved data is recomputed after this many queries, even if no migration step was applied.
@@ -357,9 +356,7 @@ impl Migration {
                     if counts_elapsed(cx.log.machine().level()) {
                         set_finish_time(&mut message, cx.clock());
                     }
-                    if cx.log.entry_level() >= MOVE_STAMPS_FROM {
-                        self.echoes.stamps_for(to, cx.turn.now, cx.turn.wall).attach(&mut message);
-                    }
+                    self.echoes.stamps_for(to, cx.turn.now, cx.turn.wall).attach(&mut message);
                     messages.push((to, message));
                 }
                 MoveAction::Log(step)

@@ -73,7 +73,6 @@ use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason, Reques
 use crate::protocol::internal::migration::MoveMessage;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::verification::MarkId;
-use crate::topology::gates::MOVE_ROOM_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, ReplicaId, ShardId, Term};
 use apply::Part;
 use apply::stops::Stops;
@@ -539,7 +538,7 @@ impl Replica {
                 || self.share.counts_imports() && machine.keyspace().is_some_and(|it| it.imports().next().is_some())
         };
         // Otherwise room was reserved for the copies of a move, and they must not make the node look full.
-        let is_reserved = aside_bytes > 0 && self.log.level() >= MOVE_ROOM_FROM && !evicts();
+        let is_reserved = aside_bytes > 0 && !evicts();
         let data_bytes = machine.bytes() + if is_reserved { 0 } else { aside_bytes };
         self.snapshots.note_size(data_bytes);
         self.share.account(data_bytes, self.index_bytes());
@@ -612,11 +611,8 @@ impl Replica {
 
     /// Advances the replica's clock. A leader also logs the time, and removes expired data, `removals_max` items per batch.
     fn follow_time(&mut self, removals_max: usize, turn: &mut Turn<'_>) {
-        let has_switched = self.log.advance_clock(self.reads.is_starting(), turn);
+        self.log.advance_clock(self.reads.is_starting(), turn);
         let cx = context!(self, turn);
-        if has_switched {
-            timing::log_first_time(cx);
-        }
         let Some(keyspace) = cx.log.led_keyspace().filter(|_| !self.writes.is_full(cx.proposals)) else { return };
         let time = cx.clock();
         timing::log_offset(time, cx);

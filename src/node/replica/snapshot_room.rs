@@ -121,7 +121,7 @@ impl SnapshotRoom {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::{EvictionPolicy, Level, MemoryRecord, Revision};
+    use crate::topology::{EvictionPolicy, MemoryRecord, Revision};
 
     const fn need(bytes: u64, free_bytes: i64) -> SnapshotNeed {
         SnapshotNeed { bytes, is_announced: true, free_bytes, other_bytes: 900 }
@@ -150,7 +150,7 @@ mod tests {
         let memory = Memory::new(1000);
         let mut cache = MemoryRecord::default();
         cache.config.policy = EvictionPolicy::AllkeysLru;
-        memory.configure(cache, (Revision(1), Level::NEWEST));
+        memory.configure(cache, Revision(1));
         let mut room = SnapshotRoom::default();
         assert_eq!(room.reserve(need(600, 500), &memory, at(0)), Err(100));
         assert_eq!(room.reserve(need(550, 500), &memory, at(1)), Err(50));

@@ -22,7 +22,6 @@ use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::topology::LogIndex;
-use crate::topology::gates::{PANIC_ERRORS_FROM, TIERED_FROM};
 
 /// A request with more cold keys fetches their heads first, to learn the size of their values.
 const UNSIZED_KEYS_MAX: usize = 16;
@@ -150,7 +149,7 @@ impl Replica {
                 });
                 let limit = if exceeds {
                     SizeLimit::Request
-                } else if grows.is_none() && self.log.entry_level() >= PANIC_ERRORS_FROM {
+                } else if grows.is_none() {
                     SizeLimit::Unchecked
                 } else if grows != Some(false) {
                     SizeLimit::Value
@@ -453,7 +452,7 @@ impl Replica {
         let working_set_bytes = self.tier.verdict().working_set_bytes;
         let is_outdated =
             tick.has_disk && self.keyspace().is_some_and(|it| it.working_set_bytes() != working_set_bytes);
-        if is_outdated && self.log.accepts_proposals() && self.log.entry_level() >= TIERED_FROM && !self.is_full() {
+        if is_outdated && self.log.accepts_proposals() && !self.is_full() {
             let cx = context!(self, turn);
             cx.propose(&Entry::Tier { time: cx.clock(), working_set_bytes });
         }

@@ -7,8 +7,7 @@ use crate::keyspace::{Entry, Keyspace, NEWS_AHEAD_MS, QueueStep};
 use crate::net::Moment;
 use crate::node::machine::Machine;
 use crate::protocol::wire::Wire;
-use crate::topology::gates::TIME_IN_VOTES_FROM;
-use crate::topology::{Level, LogTime, Term};
+use crate::topology::{LogTime, Term};
 
 /// A leader logs a tick when its clock is this far ahead of log time, so that it can report the time to proxies.
 const SILENCE_MAX_MS: u64 = 20_000;
@@ -36,16 +35,15 @@ impl ShardClock {
         self.leader.as_ref()
     }
 
-    /// Starts or stops the leader's clock. `level` is the feature level of new entries.
-    pub fn set_leading(&mut self, leads: bool, machine: &Machine, level: Level, turn: &Turn<'_>) {
+    /// Starts or stops the leader's clock.
+    pub fn set_leading(&mut self, leads: bool, machine: &Machine, turn: &Turn<'_>) {
         let (now, wall, last) = (turn.now, turn.wall, machine.log_time());
-        self.leader = leads.then(|| match counts_elapsed(level) {
-            true if has_time(machine) => {
-                let (own, is_known) = (self.estimate(machine, now, wall), self.heard.known(now).is_some());
-                LeaderTime::of_elapsed_time(now, self.voted.correct(own, is_known, last, now))
+        self.leader = leads.then(|| {
+            if !has_time(machine) {
+                return LeaderTime::until_first_slot(now, last);
             }
-            true => LeaderTime::until_first_slot(now, last),
-            false => LeaderTime::of_wall_clock(now, wall, last),
+            let (own, is_known) = (self.estimate(machine, now, wall), self.heard.known(now).is_some());
+            LeaderTime::of_elapsed_time(now, self.voted.correct(own, is_known, last, now))
         });
     }
 
@@ -73,9 +71,8 @@ impl ShardClock {
 
     /// Called in every turn. Takes the estimates from the votes received, and provides this replica's own for the votes that it casts.
     #[inline]
-    pub fn follow_election(&mut self, group: &mut Group, machine: &Machine, level: Level, now: Moment) {
-        let may_vote = group.leader().is_none() && level.max(machine.level()) >= TIME_IN_VOTES_FROM;
-        let estimate = if may_vote { self.heard.known(now) } else { None };
+    pub fn follow_election(&mut self, group: &mut Group, machine: &Machine, now: Moment) {
+        let estimate = if group.leader().is_none() { self.heard.known(now) } else { None };
         let vote = group.exchange_times(estimate.map(|estimate| VoterTime { estimate, applied: machine.log_time() }));
         self.voted.observe(group.term(), vote, now);
     }
@@ -119,27 +116,21 @@ impl ShardClock {
         true
     }
 
-    /// Called periodically. Returns whether a leader has just begun to count elapsed time, because the feature level was raised.
-    pub fn advance(&mut self, machine: &Machine, level: Level, is_starting: bool, turn: &Turn<'_>) -> bool {
-        let (now, wall, last) = (turn.now, turn.wall, machine.log_time());
+    /// Called periodically.
+    pub fn advance(&mut self, machine: &Machine, is_starting: bool, turn: &Turn<'_>) {
         if !is_starting {
-            self.note_recent(machine, now);
+            self.note_recent(machine, turn.now);
         }
-        let Some(leader) = &mut self.leader else { return false };
-        let switches = counts_elapsed(level) && !leader.is_elapsed();
-        if switches {
-            *leader = LeaderTime::of_elapsed_time(now, leader.at(now, wall, last));
-        } else {
-            leader.go_on(now, wall, last);
+        if let Some(leader) = &mut self.leader {
+            leader.go_on(turn.now, turn.wall, machine.log_time());
         }
-        switches
     }
 
     /// The log time to report to senders of writes. It is the next entry's timestamp, since the shard may have been idle, but never far
     /// ahead of committed time (docs/internals/consistency.md: named writes, R9). Zero means not available yet: it is about to be logged,
     /// or will arrive with the first slot.
-    pub fn reported(&self, machine: &Machine, level: Level, now: Moment, wall: LogTime) -> LogTime {
-        if counts_elapsed(level) && !has_time(machine) {
+    pub fn reported(&self, machine: &Machine, now: Moment, wall: LogTime) -> LogTime {
+        if !has_time(machine) {
             return LogTime(0);
         }
         let log_time = machine.log_time();
@@ -155,11 +146,9 @@ fn has_time(machine: &Machine) -> bool {
 
 /// On a new leader: logs the time, so that followers learn it. The catalog has no log time.
 pub fn log_first_time(cx: &mut Context<'_, '_>) {
-    let (Some(leader), Some(keyspace)) = (cx.log.clock().leader(), cx.log.keyspace()) else { return };
+    let Some(keyspace) = cx.log.led_keyspace() else { return };
     let time = cx.clock();
-    if !leader.is_elapsed() {
-        tick_if_idle(keyspace, time, cx);
-    } else if keyspace.has_queues() || !keyspace.ledger().locks().is_empty() {
+    if keyspace.has_queues() || !keyspace.ledger().locks().is_empty() {
         // The write set of a lock may create the first queue.
         log_lease_pause(cx);
     } else {
@@ -181,18 +170,19 @@ pub fn log_lease_pause(cx: &mut Context<'_, '_>) {
 /// On a leader: logs the wall clock's offset from log time `time`, if it has changed. Later entries use the offset to convert dates.
 #[inline]
 pub fn log_offset(time: LogTime, cx: &mut Context<'_, '_>) {
-    if let (Some(leader), Some(keyspace)) = (cx.log.clock().leader(), cx.log.keyspace())
-        && leader.is_elapsed()
+    if let Some(keyspace) = cx.log.led_keyspace()
         && let Some(distance_ms) = distance_to_log(keyspace.wall_distance_ms(), cx.turn.wall, time)
     {
         cx.proposals.push_offset(time, distance_ms, cx.log.entry_level());
     }
 }
 
-/// On a leader: logs a tick if log time has not advanced for long.
+/// On a leader: logs a tick if log time has not advanced for long, or if reads still wait for its first entry.
 pub fn tick_if_idle(keyspace: &Keyspace, time: LogTime, cx: &mut Context<'_, '_>) {
     let silence_ms = if keyspace.has_queues() { SILENCE_WITH_QUEUES_MAX_MS } else { SILENCE_MAX_MS };
-    if time.0 > keyspace.log_time().0 + silence_ms {
+    if time.0 > keyspace.log_time().0 + silence_ms
+        || cx.log.is_unraised() && cx.log.group().committed() == cx.log.group().last_index()
+    {
         cx.propose_tick(time);
     }
 }
@@ -214,7 +204,7 @@ mod tests {
             }
             let machine = Machine::Data(Box::new(keyspace));
             let wall = LogTime(1_700_000_000_000);
-            assert_eq!(ShardClock::default().reported(&machine, Level(1), Moment::default(), wall), expected);
+            assert_eq!(ShardClock::default().reported(&machine, Moment::default(), wall), expected);
         }
     }
 }

@@ -23,7 +23,6 @@ use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, may_have_calls};
-use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
@@ -82,9 +81,7 @@ impl Replica {
 
     /// Handles a transaction message from a shard's leader.
     pub fn receive_cross_shard(&mut self, message: &TxnMessage<'_>, catalog: &Catalog, turn: &mut Turn<'_>) {
-        if self.log.entry_level() >= CROSS_SHARD_FROM {
-            self.with_cross_shard(catalog, turn, |txn, context| txn.hear(message, context));
-        }
+        self.with_cross_shard(catalog, turn, |txn, context| txn.hear(message, context));
     }
 
     /// Aborts the locks of a lost coordinator. Returns their slots, or `None` if this replica is not a ready leader.
@@ -121,7 +118,7 @@ impl Replica {
             now: turn.now,
             round_trip: self.reads.round_trip(),
             date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
-            shortage: self.admission.shortage_of_prepares(self.log.entry_level()),
+            shortage: self.admission.shortage_of_prepares(),
             room_bytes: memory.room_bytes(),
             slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
             memory,
@@ -210,9 +207,6 @@ pub fn coordinate(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, kind: TxnKin
     let &Incoming { head, body, ticket, deadline, permit } = request;
     if !cx.log.accepts_proposals() {
         return cx.refuse(ticket, RefusalReason::NotLeader);
-    }
-    if cx.log.entry_level() < CROSS_SHARD_FROM {
-        return cx.refuse(ticket, RefusalReason::Busy);
     }
     let Some(sources) = pin_sources(body, kind, cx) else { return cx.refuse(ticket, RefusalReason::NoSource) };
     let counted = with_subscribers(body, kind.is_transaction, cx);

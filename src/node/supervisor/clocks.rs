@@ -17,7 +17,6 @@ use std::time::Duration;
 use super::peers::Peers;
 use crate::net::{Moment, RoundTrip};
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::topology::gates::STAMPS_FROM;
 use crate::topology::{LogTime, NodeName};
 
 /// Ticks between two clock messages.
@@ -175,7 +174,7 @@ impl Clocks {
         wall: LogTime,
     ) -> Option<(NodeName, Option<Duration>)> {
         let (clock, rest) = payload.split_first_chunk::<8>()?;
-        let (name, stamps) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
+        let (name, stamps) = rest.split_at(memchr::memchr(0, rest)?);
         let node = NodeName::new(std::str::from_utf8(name).ok()?);
         if peers.contains(&node) {
             self.hear(node.clone(), LogTime(u64::from_le_bytes(*clock)), now, wall);
@@ -193,12 +192,12 @@ impl Clocks {
     pub(super) fn send(&mut self, own: &NodeName, peers: &Peers, now: Moment, wall: LogTime) {
         self.sent = Some(now);
         for (node, link) in peers.links() {
-            let stamps = (link.level >= STAMPS_FROM).then(|| self.stamps_for(node, now));
+            let stamps = self.stamps_for(node, now);
             link.send(|out| {
                 put_message(out, Kind::Clock, |out| {
                     out.extend_from_slice(&wall.0.to_le_bytes());
                     out.extend_from_slice(own.as_str().as_bytes());
-                    stamps.into_iter().for_each(|stamps| stamps.put(out));
+                    stamps.put(out);
                 });
             });
         }

@@ -8,7 +8,7 @@ use super::peers::Peers;
 use crate::node::engine::DiskSpace;
 use crate::node::limits::disk_room::Room;
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::topology::{Level, NodeName};
+use crate::topology::NodeName;
 
 /// Space reserved, in addition to a snapshot, for logging deletions and writes in flight.
 const KEPT_BYTES: u64 = 32 << 20;
@@ -129,7 +129,7 @@ impl Disks {
 
     /// Sends the verdict for this node, which is called `own`, to its peers.
     pub(super) fn send(&self, own: &NodeName, peers: &Peers) {
-        for (_, link) in peers.links().filter(|(_, link)| link.level > Level::FIRST) {
+        for (_, link) in peers.links() {
             link.send(|out| {
                 put_message(out, Kind::Room, |out| {
                     out.push(self.room() as u8);

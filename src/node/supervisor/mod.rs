@@ -38,7 +38,6 @@ use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
 use crate::random::Random;
-use crate::topology::gates::LONG_LOGS_FROM;
 use crate::topology::{Catalog, Level, LogTime, NodeName, ReplicaId, Revision, ShardId};
 
 /// Ticks between two checks of the free disk space.
@@ -394,14 +393,12 @@ impl Supervisor {
         self.disks.measure(free_bytes, largest - in_use + unwritten, self.resources.log.written_bytes());
         let fitting = (free_bytes / (self.disks.wanted_bytes() + in_use)) as usize;
         self.resources.snapshots.set_count(fitting.min(self.options.threads / THREADS_PER_SNAPSHOT));
-        if self.level() >= LONG_LOGS_FROM {
-            let in_memory = self.views.replicas().filter(|replica| replica.tier.is_none());
-            let mut snapshot_bytes: u64 = in_memory.map(|replica| replica.snapshot_bytes).sum();
-            if let Some(plan) = self.memory().plan() {
-                snapshot_bytes = snapshot_bytes.min(plan.log_bytes_max(self.memory().used_bytes()));
-            }
-            self.resources.log_budget.set(snapshot_bytes, free_bytes, self.disks.wanted_bytes());
+        let in_memory = self.views.replicas().filter(|replica| replica.tier.is_none());
+        let mut snapshot_bytes: u64 = in_memory.map(|replica| replica.snapshot_bytes).sum();
+        if let Some(plan) = self.memory().plan() {
+            snapshot_bytes = snapshot_bytes.min(plan.log_bytes_max(self.memory().used_bytes()));
         }
+        self.resources.log_budget.set(snapshot_bytes, free_bytes, self.disks.wanted_bytes());
     }
 
     pub const fn disks_mut(&mut self) -> &mut Disks {
@@ -450,8 +447,7 @@ impl Supervisor {
 
     fn tick_offers(&mut self, now: Moment) {
         let reclaiming = self.offers.reclaiming();
-        if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), self.level(), now)
-        {
+        if self.offers.judge(&self.resources.memory, self.memory_used_bytes(), self.replica_count(), now) {
             self.engines.traffic().follow(self.offers.own(), self.options.threads);
             self.engines.hub().follow(self.offers.own().work);
             for (_, link) in self.peers.links() {

@@ -16,8 +16,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::reports::memory::{MemoryPlan, WorkingMemory};
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::gates::{KEPT_REPLIES_FROM, LOWERED_LIMITS_FROM, OFFERS_FROM};
-use crate::topology::{Level, NodeName};
+use crate::topology::NodeName;
 
 /// Writes wait this long for a shortage to end, and then fail. It is below their shortest deadline, so that the error names the cause.
 const FULL_AFTER: Duration = Duration::from_millis(1500);
@@ -80,14 +79,7 @@ impl Offers {
     }
 
     /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
-    pub(super) fn judge(
-        &mut self,
-        memory: &Memory,
-        data_bytes: u64,
-        replicas: usize,
-        level: Level,
-        now: Moment,
-    ) -> bool {
+    pub(super) fn judge(&mut self, memory: &Memory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
         self.forget_silent_shortages(now);
         let reply_share = |bytes: u64| {
             (bytes / replicas.max(1) as u64).clamp(Offer::REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX)
@@ -106,7 +98,7 @@ impl Offers {
         if is_caused_by_copy || copies.running_spills() > 0 {
             self.short_since = None;
         }
-        self.follow_shortage(memory, data_bytes, level, now);
+        self.follow_shortage(memory, data_bytes, now);
         let unplanned_reply_bytes = match memory.resident_limit_bytes() {
             0 => u64::MAX,
             limit => reply_share(MemoryPlan::unit_for_limit(limit)),
@@ -118,12 +110,10 @@ impl Offers {
                 let work = steadied(self.own.work.0, plan.work_limit(data_bytes, resident_bytes).0, unit / 2);
                 let traffic =
                     steadied(self.own.in_flight_bytes, plan.traffic_bytes(resident_bytes), unit / 4).max(unit);
-                // A leader could not yet keep all the replies that a plain machine has kept without a plan.
-                let keeps_old_limit = plan.is_of_machine() && level < KEPT_REPLIES_FROM;
                 let is_critical = resident_bytes > plan.critical_bytes();
                 Offer {
                     work: WorkLimit(work.max(plan.reserved_work_bytes())),
-                    reply_bytes: if keeps_old_limit { unplanned_reply_bytes } else { reply_share(traffic) },
+                    reply_bytes: reply_share(traffic),
                     in_flight_bytes: traffic,
                     pressure: self.pressure(resident_bytes > plan.tight_bytes(), now),
                     is_critical,
@@ -146,9 +136,9 @@ impl Offers {
     }
 
     /// Lowers the limit of a cache that stays short, and restores it.
-    fn follow_shortage(&mut self, memory: &Memory, data_bytes: u64, level: Level, now: Moment) {
+    fn follow_shortage(&mut self, memory: &Memory, data_bytes: u64, now: Moment) {
         let limit_bytes = memory.resident_limit_bytes();
-        let applies = level >= LOWERED_LIMITS_FROM && memory.evicts() && !memory.has_disk() && limit_bytes > 0;
+        let applies = memory.evicts() && !memory.has_disk() && limit_bytes > 0;
         let plan = if applies { memory.plan() } else { None };
         let used_bytes = memory.permits().gauge().used_bytes();
         let is_transient = self.has_lasting_copy(now) || memory.awaits_snapshot();
@@ -214,16 +204,14 @@ impl Offers {
         Arc::make_mut(&mut self.of_peers).insert(node, offer);
     }
 
-    /// Sends the offer of this node, which is called `own`, if the peer knows offers.
+    /// Sends the offer of this node, which is called `own`.
     pub(super) fn send(&self, own: &NodeName, link: &Outlet) {
-        if link.level >= OFFERS_FROM {
-            link.send(|out| {
-                put_message(out, Kind::Offer, |out| {
-                    self.own.put(link.level, out);
-                    out.extend_from_slice(own.as_str().as_bytes());
-                });
+        link.send(|out| {
+            put_message(out, Kind::Offer, |out| {
+                self.own.put(out);
+                out.extend_from_slice(own.as_str().as_bytes());
             });
-        }
+        });
     }
 }
 

@@ -7,7 +7,7 @@ use crate::node::actions::Extent;
 use crate::node::engine::Homes;
 use crate::node::workers::{LinkState, Outlet};
 use crate::protocol::internal::frame::{Kind, put_message};
-use crate::topology::{Catalog, Level, NodeName, ReplicaId};
+use crate::topology::{Catalog, NodeName, ReplicaId};
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -79,9 +79,6 @@ impl Peers {
 
     /// Tells a newly connected node what its replicas have acknowledged. This must be the link's first frame (C6).
     pub(super) fn remind(&mut self, node: &NodeName, link: &Outlet, homes: &Homes) {
-        if link.level <= Level::FIRST {
-            return;
-        }
         self.acknowledged.retain(|id, _| homes.get(id).is_some());
         let theirs = self.acknowledged.iter().filter(|(id, _)| homes.get(id) == Some(node));
         let numbers = theirs.flat_map(|(id, extent)| [id.0, extent.term.0, extent.index.0]);

@@ -26,8 +26,7 @@ use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotL
 use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
 use crate::topology::catalog::SlotOwners;
-use crate::topology::gates::PREPARE_TURNS_FROM;
-use crate::topology::{Level, ShardId, Slot};
+use crate::topology::{ShardId, Slot};
 
 /// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
 const DELAYED_ROUNDS_MAX: u32 = 128;
@@ -188,7 +187,6 @@ impl TxnAttempt {
         name: LockName,
         group: Group,
         approach: Approach,
-        level: Level,
         experience: &Experience,
         owner: &dyn Fn(Slot) -> ShardId,
     ) -> Self {
@@ -200,7 +198,7 @@ impl TxnAttempt {
         }
         starts[0].slots.extend(&group.discovered);
         let has_scripts = starts.iter().any(|start| may_have_calls(&start.body));
-        let mut execution = Execution::new(starts, level, owner);
+        let mut execution = Execution::new(starts, owner);
         if has_scripts {
             execution.draw_on(experience);
         }
@@ -245,10 +243,6 @@ impl TxnAttempt {
 
     /// Covers its traffic (M18). A retry claims what the refused attempt had reached, so that it waits without taking any lock.
     fn take_permits(&mut self, context: &TxnContext<'_>) -> Result<(), NoPermit> {
-        // Without turns, two attempts that each need several permits could refuse each other forever.
-        if context.level < PREPARE_TURNS_FROM {
-            return Ok(());
-        }
         let bytes = self.own_bytes(self.traffic_bytes().max(self.group.expected_bytes));
         if self.cover.extend_to(bytes, self.name, context) { Ok(()) } else { Err(NoPermit) }
     }

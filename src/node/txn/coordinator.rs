@@ -22,7 +22,6 @@ use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, TxnBo
 use crate::protocol::script::calls_max;
 use crate::protocol::wire::Wire;
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::{GROUPS_FROM, KEEP_ALIVES_FROM};
 use crate::topology::{ShardId, Slot, SlotLocation};
 
 /// The most attempts that a shard coordinates concurrently.
@@ -153,11 +152,8 @@ impl Coordinator {
             }
             if is_full || self.queue.is_full() || self.attempts.len() + self.paused.len() >= ATTEMPTS_MAX {
                 actions.refuse(request.ticket, RefusalReason::Busy);
-            } else if context.level >= GROUPS_FROM {
-                shed.extend(self.with_queue(context, |queue, cluster| queue.admit(request, cluster)));
             } else {
-                let group = Group { members: vec![request], ..Group::default() };
-                self.begin(group, Approach::AT_ONCE, context, own, actions);
+                shed.extend(self.with_queue(context, |queue, cluster| queue.admit(request, cluster)));
             }
         }
         while let Some(group) = self.with_queue(context, |queue, cluster| queue.next_group(cluster, &mut shed)) {
@@ -224,7 +220,7 @@ impl Coordinator {
         self.last_attempt += 1;
         let name = LockName { coordinator: context.shard, term: context.term, attempt: self.last_attempt, part: 0 };
         let owner = &|slot| owner_of(slot, &self.moved, context);
-        let mut attempt = TxnAttempt::new(name, group, approach, context.level, &self.experience, owner);
+        let mut attempt = TxnAttempt::new(name, group, approach, &self.experience, owner);
         self.silent.iter().for_each(|shard| attempt.avoid(*shard));
         let silent = attempt.needs().map(|(shard, _)| shard).find(|shard| self.silent.contains(shard));
         // Start with a shard that is likely to block, since locking the others first would be wasted.
@@ -449,10 +445,8 @@ impl Coordinator {
                 let attempt = self.attempts.get(&name.attempt);
                 let is_delayed = attempt.is_some_and(|it| it.is_delayed(context.now));
                 if is_delayed || context.is_stalled {
-                    context.report_delay(shard, Addressee::Replica(message.replica), name, actions);
-                } else if context.level >= KEEP_ALIVES_FROM
-                    && attempt.is_some_and(|it| it.needs_keep_alive(context.now))
-                {
+                    actions.send(shard, Addressee::Replica(message.replica), TxnBody::Delayed { name });
+                } else if attempt.is_some_and(|it| it.needs_keep_alive(context.now)) {
                     // Otherwise the participant would soon drop what it has prepared.
                     actions.send(shard, Addressee::Replica(message.replica), TxnBody::Waiting { name });
                 }
@@ -500,7 +494,7 @@ impl Coordinator {
         let is_news = matches!(message.body, TxnBody::Refused { moved: Some(moved), .. } if self.learn(moved));
         let (group, approach) = self.fail(name.attempt, shard, actions);
         if (could_wait || had_lock) && !is_news {
-            // A slot is migrating, or the shard is at capacity. Below feature level 7, it may also lack the memory for a prepare.
+            // A slot is migrating, or the shard is at capacity.
             self.queue.note_held_up(group.id);
             self.paused.push((group, approach));
         } else if has_discovered && group.id > 0 && group.members.len() == 1 {

@@ -38,7 +38,7 @@ impl Cover {
         }
         let missing_bytes = (bytes - self.covered_bytes) as u64;
         let memory = context.memory;
-        let permit = memory.prepare_permits().claim(memory.permits(), name, missing_bytes, context.level, context.now);
+        let permit = memory.prepare_permits().claim(memory.permits(), name, missing_bytes, context.now);
         let Some(permit) = permit else { return false };
         self.permits.push(permit);
         self.covered_bytes = bytes;

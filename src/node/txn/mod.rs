@@ -53,11 +53,10 @@ use crate::node::limits::memory::Memory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::internal::txn::{LockName, TxnBody, TxnMessage, TxnStep, UnaddressedMessage};
+use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep, UnaddressedMessage};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
-use crate::topology::gates::DELAYS_FROM;
 use crate::topology::{Catalog, Level, LogIndex, ReplicaId, ShardId, Slot, Term};
 
 /// The base interval for resending an unanswered message.
@@ -128,13 +127,6 @@ impl TxnContext<'_> {
     /// second participant that is locked after it takes two more.
     fn lock_due(&self) -> Moment {
         self.now + self.round_trip * 6
-    }
-
-    /// Tells the other side of a transaction that slow commands delay it.
-    fn report_delay(&self, shard: ShardId, to: Addressee, name: LockName, actions: &mut TxnActions) {
-        if self.level >= DELAYS_FROM {
-            actions.send(shard, to, TxnBody::Delayed { name });
-        }
     }
 
     /// Whether a replica of a shard is on this node.

@@ -25,7 +25,7 @@ use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{BATCHES_FROM, EXPIRY_WARNINGS_FROM, GROUPS_FROM, KEEP_ALIVES_FROM, PREPARE_TURNS_FROM};
+use crate::topology::gates::EXPIRY_WARNINGS_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, Slot};
 
 /// The most locks per shard.
@@ -85,8 +85,7 @@ impl Tried {
         // The coordinator covers the operations on its own node.
         let is_covered = self.operation_bytes >= LONG_REQUEST_BYTES as u64 && is_local();
         let operation_bytes = if is_covered { 0 } else { self.operation_bytes as usize };
-        let answer_bytes = if context.level >= PREPARE_TURNS_FROM { self.answers.len() } else { 0 };
-        self.cover.extend_to(operation_bytes + answer_bytes, name, context)
+        self.cover.extend_to(operation_bytes + self.answers.len(), name, context)
     }
 
     /// Notes that the latest operations of a lock have this many answers. Returns `false` if they add too much for now.
@@ -98,7 +97,7 @@ impl Tried {
                 return false;
             }
             // Records are a little larger than the requests that create them.
-            if context.level >= GROUPS_FROM && bytes > slack_bytes + 2 * self.operation_bytes {
+            if bytes > slack_bytes + 2 * self.operation_bytes {
                 self.mark = Some(AWAITED_MARK);
             }
         }
@@ -289,9 +288,7 @@ impl Participant {
         actions: &mut TxnActions,
     ) {
         let (until, to) = (context.now + UNREPEATED_MAX + context.round_trip, Addressee::Replica(asker));
-        if context.level >= GROUPS_FROM {
-            self.report_stuck(name, slots, to, context, actions);
-        }
+        self.report_stuck(name, slots, to, context, actions);
         if let Some(claim) = self.waiting.claim_of(name) {
             claim.until = until;
             return actions.send(name.coordinator, to, TxnBody::Waiting { name });
@@ -431,11 +428,11 @@ impl Participant {
             (tried.from, tried.answers) = (from, Vec::new());
             tried.operation_bytes += operations.len() as u64;
             if !tried.take_permits(name, asker, context) {
-                return self.give_way(number, context, actions);
+                return self.give_way(number, actions);
             }
-            if context.level >= GROUPS_FROM && tried.awaited.are_taken_by(operations, context.keyspace) {
+            if tried.awaited.are_taken_by(operations, context.keyspace) {
                 tried.mark = Some(AWAITED_MARK);
-            } else if context.level >= BATCHES_FROM && tried.awaited.is_observed() {
+            } else if tried.awaited.is_observed() {
                 tried.mark.get_or_insert(OBSERVED_MARK);
             }
             let work = (operations, context.slow_steps);
@@ -444,7 +441,7 @@ impl Participant {
                     if !tried.take_permits(name, asker, context)
                         || !tried.note_answers(number, count, &mut self.growth, context)
                     {
-                        return self.give_way(number, context, actions);
+                        return self.give_way(number, actions);
                     }
                 }
                 Err(prepare) => {
@@ -473,22 +470,18 @@ impl Participant {
         let count = prepare.finish(context.keyspace, &mut tried.trial, &mut tried.answers);
         if !tried.take_permits(*name, *asker, context) || !tried.note_answers(number, count, &mut self.growth, context)
         {
-            return self.give_way(number, context, actions);
+            return self.give_way(number, actions);
         }
         actions.send(name.coordinator, *asker, tried.report(*name, number, context));
     }
 
     /// Discards what a lock has prepared for lack of memory, and has its coordinator start over. The lock stays until the coordinator
     /// withdraws it.
-    fn give_way(&mut self, number: u64, context: &TxnContext<'_>, actions: &mut TxnActions) {
+    fn give_way(&mut self, number: u64, actions: &mut TxnActions) {
         let Some(lock) = self.locks.get_mut(&number) else { return };
         let Some(tried) = lock.tried.take() else { return };
         let name = lock.name;
-        let body = if context.level >= PREPARE_TURNS_FROM {
-            TxnBody::NoMemory { name, answer_bytes: tried.answers.len() as u64 }
-        } else {
-            TxnBody::Refused { name, moved: None }
-        };
+        let body = TxnBody::NoMemory { name, answer_bytes: tried.answers.len() as u64 };
         // The others are freed at once, or all that one turn refuses would be in memory together.
         if tried.is_large {
             self.spent.add(tried);
@@ -561,7 +554,7 @@ impl Participant {
 
     /// Queries the coordinators of locks that have been held for long, and tells them of delays.
     pub fn tick(&mut self, context: &TxnContext<'_>, actions: &mut TxnActions) {
-        if context.level >= KEEP_ALIVES_FROM && !planted::is(Bug::AbandonedPrepareKept) {
+        if !planted::is(Bug::AbandonedPrepareKept) {
             self.drop_abandoned_prepares(context);
         }
         let mut orphans = Vec::new();
@@ -569,7 +562,7 @@ impl Participant {
             let fork = lock.tried.as_ref().and_then(|tried| tried.fork.as_ref());
             if fork.is_some_and(|fork| fork.is_long(context.now)) || lock.first.is_some() && context.is_stalled {
                 lock.report_at = context.now + PATIENCE;
-                context.report_delay(lock.name.coordinator, lock.asker, lock.name, actions);
+                actions.send(lock.name.coordinator, lock.asker, TxnBody::Delayed { name: lock.name });
                 actions.0.push(TxnAction::Delayed);
             }
         }

@@ -8,7 +8,6 @@ use super::attempt::TxnAttempt;
 use super::{Addressee, TxnActions, TxnContext};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::{Seniority, TxnBody};
-use crate::topology::gates::PREPARE_TURNS_FROM;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Turn {
@@ -19,10 +18,6 @@ pub struct Turn {
 
 /// Gives turns to the members of an attempt that was refused for lack of memory. A participant has discarded `answer_bytes`.
 pub fn note_refusal(attempt: &mut TxnAttempt, answer_bytes: usize, context: &TxnContext<'_>) {
-    // This shard may apply the new feature level later than a participant.
-    if context.level < PREPARE_TURNS_FROM {
-        return;
-    }
     let traffic_bytes = attempt.traffic_bytes().saturating_add(answer_bytes);
     attempt.group.expected_bytes = attempt.group.expected_bytes.max(traffic_bytes);
     for member in &mut attempt.group.members {

@@ -35,7 +35,7 @@ struct Members<'a> {
 
 impl Outlets for Members<'_> {
     fn send(&mut self, key: u32, frame: FromHub<'_>) {
-        if let Some(outlet) = self.outlets.get(&key).filter(|outlet| frame.is_known_at(outlet.level)) {
+        if let Some(outlet) = self.outlets.get(&key) {
             (self.queue)(outlet, frame);
         }
     }

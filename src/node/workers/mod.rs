@@ -260,7 +260,7 @@ impl Worker {
                 engine.batch_written(batch);
             }
             Event::Link(node, LinkState::Up { outlet, keeps_leases }) => {
-                engine.peer_connected(&node, outlet.level, keeps_leases);
+                engine.peer_connected(&node, keeps_leases);
                 self.links.insert(node, outlet);
             }
             Event::Link(node, LinkState::Down { refused }) => {

@@ -22,7 +22,6 @@ use crate::protocol::errors;
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_body, put_message, put_numbered};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub, Topics};
-use crate::topology::gates::BACKPRESSURE_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
@@ -259,7 +258,7 @@ impl Replies {
         } else if ticket.is_of_proxy() {
             line.refused.note(ticket.client, ticket.shard, ticket.generation);
         }
-        Refusal { reason: refusal.reason.known_at(line.outlet.level), ..refusal }.put(line.out.buffer());
+        refusal.put(line.out.buffer());
     }
 }
 
@@ -281,8 +280,7 @@ impl Answers for Replies {
         self.with_hub(now, |hub, out| hub.tell(shard, position, batch, now, out));
     }
 
-    /// Older proxies and plain RESP clients could not retry a read in order. The former are never refused, and the latter only if their
-    /// replies would not fit the container.
+    /// Plain RESP clients could not retry a read in order, so they are refused only if their replies would not fit the container.
     fn takes_read(&mut self, ticket: Ticket) -> bool {
         let Some(line) = self.line(ticket) else { return true };
         let queued_bytes = line.outlet.unsent_bytes();
@@ -293,8 +291,7 @@ impl Answers for Replies {
         let has_room = unsent_bytes <= PART_BYTES_MIN
             || unsent_bytes <= READ_REPLIES_BYTES_MAX
                 && self.engines.traffic().takes_reply(queued_bytes, line.out.len());
-        let level = line.outlet.level;
-        has_room && self.read_budget.admits() || level < BACKPRESSURE_FROM
+        has_room && self.read_budget.admits()
     }
 
     fn read_nothing(&mut self, ticket: Ticket) {

@@ -10,7 +10,6 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::proxy::clients::{PortRole, Session};
 use crate::proxy::process::{Master, Seat, Users, replica_host};
-use crate::topology::gates::AGREED_MASTER_FROM;
 
 const NOT_A_PROXY: &str = "ERR SENTINEL needs a proxy with a TCP port; connect to one";
 const NO_MASTER: &str = "ERR No such master with that name";
@@ -43,8 +42,7 @@ impl Call<'_, '_> {
                 others.into_iter().filter_map(|other| Some(Master { port: port_of(other.id)?, ..other })).collect();
         }
         let may_know = is_sentinel_port || self.session.may_know_proxies(self.context.users);
-        let may_agree = may_know && self.context.process_info.level() >= AGREED_MASTER_FROM;
-        let (master, replica) = self.choose_master(own, if may_agree { roster } else { &[] });
+        let (master, replica) = self.choose_master(own, if may_know { roster } else { &[] });
         let replicas = replica.iter().len();
         let (args, count, is_ready) = (self.args, others.len(), self.context.process_info.is_ready());
         match self.spec.own_name() {

@@ -6,7 +6,6 @@ use crate::protocol::errors;
 use crate::proxy::clients::PortRole;
 use crate::proxy::process::Behind;
 use crate::topology::Level;
-use crate::topology::gates::{MODULE_TYPES_FROM, SEARCH_FROM};
 
 /// The version of the modules that come with Redis 8.8.
 pub(super) const MODULE_VERSION: i64 = 80800;
@@ -16,11 +15,7 @@ pub(super) const MODULE_VERSION: i64 = 80800;
 pub(super) fn built_in_modules(behind: Option<&Behind>, level: Level) -> &'static [(&'static str, CommandGroup)] {
     const ALL: &[(&str, CommandGroup)] =
         &[("ReJSON", CommandGroup::Json), ("bf", CommandGroup::Bloom), ("search", CommandGroup::Search)];
-    match behind {
-        None if level >= SEARCH_FROM => ALL,
-        None if level >= MODULE_TYPES_FROM => &ALL[..2],
-        _ => &[],
-    }
+    if behind.is_none() && level >= Level::OLDEST { ALL } else { &[] }
 }
 
 impl Call<'_, '_> {

@@ -17,7 +17,6 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::forward::Router;
 use crate::proxy::leaders::{Departures, FRESH, Nodes, WATCH_EVERY, roster};
 use crate::proxy::process::{ClientId, ClusterMap, Departure};
-use crate::topology::gates::ROSTER_FROM;
 
 /// Notices the proxies that join or leave, while any client of this worker wants to know.
 #[derive(Debug, Default)]
@@ -110,7 +109,7 @@ impl Discovery {
 
     /// The proxies that have left since the last call. They are watched only while that `is_wanted`.
     pub fn departed_proxies(&mut self, router: &mut Router, is_wanted: bool) -> Vec<Departure> {
-        if !is_wanted || router.backend.nodes.enabled_level() < ROSTER_FROM {
+        if !is_wanted {
             self.departures = None;
             return Vec::new();
         }

@@ -14,7 +14,6 @@ use crate::protocol::{errors, glob, redis_version};
 use crate::proxy::clients::{Acceptance, Core, PortRole, write_change};
 use crate::proxy::process::{ClientId, Departure};
 use crate::proxy::routing::{Backend, Router};
-use crate::topology::gates::AGREED_MASTER_FROM;
 
 /// The channel on which Sentinels announce a new master.
 pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
@@ -184,8 +183,7 @@ fn announce<B: Backend>(router: &mut Router<B>, (id, pattern): &Listener, depart
     let Some([old, own]) = state.cluster.switch(departure, client.local_ip()) else { return };
     let may_know = client.session.role() == PortRole::Sentinel || client.session.may_know_proxies(core.guard.users());
     let old = if may_know { format!("{} {}", old.host, old.port) } else { "0.0.0.0 0".to_owned() };
-    let may_agree = may_know && router.backend.command_level() >= AGREED_MASTER_FROM;
-    let roster = router.backend.roster(core.env.now()).filter(|_| may_agree).unwrap_or_default();
+    let roster = router.backend.roster(core.env.now()).filter(|_| may_know).unwrap_or_default();
     let agreed = state.cluster.agreed_master(&departure.own.run_id, client.local_ip(), roster);
     let (host, port) = agreed.map_or((own.host, own.port), |(master, _)| (master.host, master.port));
     for name in &state.sentinel_names {

@@ -14,7 +14,6 @@ use crate::proxy::leaders::{MemoryPoll, Nodes, memory, roster};
 use crate::proxy::process::{ClientId, MemoryRequest};
 use crate::proxy::routing::{CursorRanges, Destination, KeyLocation, Merged, Scatter, ShardMap, parse_cursor};
 use crate::topology::Level;
-use crate::topology::gates::{REDIS_8_FROM, ROSTER_FROM};
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
 /// A range is a run of slots with the same owner.
@@ -153,15 +152,8 @@ impl Router {
         merged
     }
 
-    /// Makes a command that reports the Redis version wait briefly for the feature level, as just after the proxy starts.
-    pub fn await_version(&mut self, id: ClientId) -> Result<(), Acceptance> {
-        if self.backend.nodes.is_enabled(REDIS_8_FROM).is_some() {
-            return Ok(());
-        }
-        self.core.postpone_within(id, roster::TIMEOUT + self.backend.nodes.links.round_trip())
-    }
-
-    /// Makes a command wait until it is known whether the cluster has a feature level, because a client that is refused does not retry.
+    /// Makes a command wait for the first catalog, and until it is known whether the cluster has a feature level,
+    /// because a client that is refused does not retry.
     pub fn await_level(&mut self, id: ClientId, level: Level) -> Result<(), Acceptance> {
         if self.backend.nodes.is_enabled(level).is_none() { Err(self.refuse_without_owner(id)) } else { Ok(()) }
     }
@@ -176,9 +168,8 @@ impl Router {
 
     /// Makes a `CLUSTER` or `SENTINEL` command wait for the roster. Returns `Ok` if it can be answered now.
     pub fn await_roster(&mut self, id: ClientId) -> Result<(), Acceptance> {
-        self.await_level(id, ROSTER_FROM)?;
-        let shares = self.backend.nodes.enabled_level() >= ROSTER_FROM;
-        if !shares || roster::refresh(&mut self.backend.nodes.links, &self.backend.nodes.routing, self.core.env.now()) {
+        self.await_level(id, Level::OLDEST)?;
+        if roster::refresh(&mut self.backend.nodes.links, &self.backend.nodes.routing, self.core.env.now()) {
             return Ok(());
         }
         self.core.postpone_within(id, roster::TIMEOUT + self.backend.nodes.links.round_trip())
@@ -190,17 +181,10 @@ impl Router {
         let Some(request) = MemoryRequest::of(spec, args, &self.core.env.server_state().parameters) else {
             return Ok(());
         };
-        let level = self.backend.nodes.level();
-        let Nodes { catalog, routing, links, .. } = &mut self.backend.nodes;
-        if level.is_first() {
-            // A catalog with a higher feature level may be about to arrive, such as just after the proxy starts.
-            let is_behind = catalog.is_none() || links.iter().any(|link| link.revision > routing.revision());
+        let Nodes { catalog, links, .. } = &mut self.backend.nodes;
+        if catalog.is_none() {
             let timeout = memory::TIMEOUT + links.round_trip() * 2;
-            return if spec.id == CommandId::Config && is_behind {
-                self.core.postpone_within(id, timeout)
-            } else {
-                Ok(())
-            };
+            return if spec.id == CommandId::Config { self.core.postpone_within(id, timeout) } else { Ok(()) };
         }
         let now = self.core.env.now();
         let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, now)) {

@@ -198,7 +198,6 @@ impl RaftShards {
         self.unlog(core, key);
         let request = &mut core.requests[key];
         request.make_cross_shard();
-        request.attach_source_early(self.nodes.enabled_level());
         if request.slot.is_none() {
             request.slot = Slot::all().next();
             core.clients[request.client].backend.checked_at = u64::MAX;

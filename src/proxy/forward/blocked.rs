@@ -30,7 +30,6 @@ use crate::proxy::clients::{Answer, Deadline, RequestKey, State};
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, NodeIndex, Outcome, ShardIndex};
 use crate::proxy::routing::Backend;
-use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogTime, Selection, SessionId, Slot, WriteId};
 
 /// How long to retry the cancel for a disconnected client: as long as the shard might accept the write ID as new.
@@ -304,16 +303,11 @@ impl RaftShards {
     /// The cancel to send when a request is abandoned. Without it, the shard would pop elements that no client receives.
     pub(super) fn given_up_wait(&self, core: &Core, key: RequestKey) -> Option<Abandoned> {
         let request = &core.requests[key];
-        let takes = match request.command.id() {
-            CommandId::TaskTake | CommandId::BsReserve => true,
-            CommandId::GroupJoin => self.nodes.enabled_level() >= DETACHING_FROM,
-            _ => false,
-        };
+        let takes = matches!(request.command.id(), CommandId::TaskTake | CommandId::BsReserve | CommandId::GroupJoin);
         // A client that waits for several shards takes its tasks by a transaction.
         let is_take_cross_shard =
             request.backend.kind == PendingKind::Transaction && request.class == CommandClass::Blocking;
-        let waits = (request.backend.kind == PendingKind::Block
-            || takes && is_take_cross_shard && self.nodes.enabled_level() >= DETACHING_FROM)
+        let waits = (request.backend.kind == PendingKind::Block || takes && is_take_cross_shard)
             && request.backend.attempts > 0;
         let how = if takes { CancelHow::Unread } else { CancelHow::Gone };
         Some((request.shard, request.slot?, request.backend.identity.filter(|_| waits)?, how))

@@ -59,7 +59,6 @@ use crate::proxy::process::{
 };
 use crate::proxy::routing::{Backend, BackendStats, ShardMap, SplitPlan, TickRate};
 use crate::random::Random;
-use crate::topology::gates::{CROSS_SHARD_FROM, DATABASES_FROM, ROSTER_FROM};
 use crate::topology::{Level, ShardName, Slot, Spread};
 
 /// A timeout that is due within this time gets an extra tick.
@@ -128,10 +127,6 @@ impl ShardMap for RaftShards {
             .is_some_and(|shard| self.leaderless.is_down_for_nodes(shard, &self.nodes.routing))
     }
 
-    fn coordinates(&self) -> Option<bool> {
-        self.nodes.is_enabled(CROSS_SHARD_FROM)
-    }
-
     /// A shard counts even before it owns slots.
     fn forwards_calls(&self) -> bool {
         self.nodes.catalog.as_ref().is_none_or(|catalog| catalog.data_shards().len() > 1)
@@ -150,7 +145,7 @@ impl ShardMap for RaftShards {
     }
 
     fn has_databases(&self) -> Option<bool> {
-        self.nodes.is_enabled(DATABASES_FROM)
+        self.nodes.catalog.is_some().then_some(true)
     }
 
     fn enabled_level(&self) -> Level {
@@ -159,7 +154,8 @@ impl ShardMap for RaftShards {
 
     #[inline]
     fn resolve(&self, args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-        resolve_at(args, self.nodes.enabled_level())
+        // Before the first catalog, all but the basic commands wait in `handle_unresolved`.
+        resolve_at(args, if self.nodes.catalog.is_some() { self.nodes.enabled_level() } else { Level::FIRST })
     }
 }
 
@@ -167,8 +163,8 @@ impl BackendStats for RaftShards {
     /// If there is a memory limit, also reports the bytes that count against it.
     fn complete(&self, stats: ServerStats) -> ServerStats {
         let memory = memory::total(self.nodes.catalog.as_deref(), &self.nodes.links);
-        // At the first feature level, nodes are not asked.
-        let accounted_bytes = (!self.nodes.level().is_first()).then_some(memory.used_bytes);
+        // Before the first catalog, nodes are not asked.
+        let accounted_bytes = self.nodes.catalog.is_some().then_some(memory.used_bytes);
         let data_bytes = memory.store.map_or(memory.used_bytes, |store| store.data_bytes);
         ServerStats { memory, accounted_bytes, data_bytes, ..stats }
     }
@@ -179,7 +175,7 @@ impl BackendStats for RaftShards {
     }
 
     fn roster(&self, now: Moment) -> Option<&[RosterEntry]> {
-        (self.nodes.enabled_level() >= ROSTER_FROM).then(|| roster::known(&self.nodes.links, &self.nodes.routing, now))
+        self.nodes.catalog.is_some().then(|| roster::known(&self.nodes.links, &self.nodes.routing, now))
     }
 
     fn departed(&self, now: Moment) -> &[RosterEntry] {

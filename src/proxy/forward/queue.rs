@@ -34,7 +34,7 @@ use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::proxy::clients::{QueueProgress, RequestKey, State};
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::{NodeIndex, ShardIndex, SlowStart, WaitedFor};
-use crate::topology::{Level, LogIndex};
+use crate::topology::LogIndex;
 
 /// The initial backoff after a refusal that another replica cannot fix. It doubles with each further refusal.
 pub const REFUSAL_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -252,8 +252,8 @@ impl RequestQueue {
     /// How the next request may be sent, given the script calls ahead of it. A write must already have been checked against the reads in
     /// flight, which include any plain read that is unproven.
     #[inline]
-    pub fn turn_of(&self, requests: &Requests, key: RequestKey, level: Level) -> Turn {
-        self.chain.turn_of(requests, key, self.in_flight, level)
+    pub fn turn_of(&self, requests: &Requests, key: RequestKey) -> Turn {
+        self.chain.turn_of(requests, key, self.in_flight)
     }
 
     /// Checks the reply to a request in a chain. A void one closes the queue.
@@ -385,11 +385,9 @@ impl RequestQueue {
         self.handed_strong += u32::from(request.backend.read.strong);
     }
 
-    /// Whether the node has reads that a write must not overtake. `level` is the node's feature level: at the first one, `strong` reads
-    /// get no position in the log.
-    pub fn delays_writes(&self, level: Level) -> bool {
+    /// Whether the node has reads that a write must not overtake.
+    pub const fn delays_writes(&self) -> bool {
         self.in_flight > self.handed_writes + self.handed_after_writes
-            || level == Level::FIRST && self.handed_strong > 0
     }
 
     /// Whether a plain read that was sent behind a write is unanswered.

@@ -9,22 +9,19 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::proxy::clients::{Recourse, RequestKey};
 use crate::proxy::forward::Core;
 use crate::proxy::process::{CommandClass, NodeIndex, ReplyRoom, ShardIndex};
-use crate::topology::gates::OFFERS_FROM;
 
 impl RaftShards {
     pub(super) fn acknowledge_due_replies(&mut self, core: &mut Core) {
         let low = self.write_ids.low();
-        for cancel in self.large_replies.take_due(low, self.nodes.enabled_level(), &self.nodes.routing) {
+        for cancel in self.large_replies.take_due(low, &self.nodes.routing) {
             self.send_own_cancel(core, cancel, ACKNOWLEDGMENT_TIMEOUT);
         }
     }
 
     /// Called when a shard has refused a write, perhaps because of its cached replies.
     pub(super) fn acknowledge_replies_of(&mut self, core: &mut Core, shard: ShardIndex) {
-        if self.nodes.enabled_level() >= OFFERS_FROM {
-            for cancel in self.large_replies.take_all_of(shard, self.write_ids.low()) {
-                self.send_own_cancel(core, cancel, ACKNOWLEDGMENT_TIMEOUT);
-            }
+        for cancel in self.large_replies.take_all_of(shard, self.write_ids.low()) {
+            self.send_own_cancel(core, cancel, ACKNOWLEDGMENT_TIMEOUT);
         }
     }
 

@@ -25,7 +25,6 @@ use crate::proxy::clients::{RequestKey, State};
 use crate::proxy::leaders::Standing;
 use crate::proxy::process::{ClientId, Outcome, ShardIndex};
 use crate::topology::Slot;
-use crate::topology::gates::CROSS_SHARD_FROM;
 
 /// Where a waiting request must go.
 enum Reroute {
@@ -186,7 +185,6 @@ impl RaftShards {
                     self.unlog(core, key);
                     self.release_write_id(core, key);
                     core.requests[key].make_cross_shard();
-                    core.requests[key].attach_source_early(self.nodes.enabled_level());
                     move_to(core, key, to, &mut queues);
                 }
                 Reroute::Parted => parted.push(core.requests.id(key)),
@@ -262,7 +260,7 @@ impl RaftShards {
             Reroute::Pieces
         } else if request.write && request.backend.outcome_unknown {
             Reroute::Record(first)
-        } else if self.nodes.is_enabled(CROSS_SHARD_FROM) == Some(true) && request.command.id() != CommandId::Watch {
+        } else if request.command.id() != CommandId::Watch {
             Reroute::CrossShard(first)
         } else {
             Reroute::Parted

@@ -144,12 +144,11 @@ impl Sender<'_> {
             return None;
         };
         // All requests in flight are at one node, which keeps their order.
-        if self.queue.node().is_some_and(|other| other != node)
-            || request.write && self.is_write_paced(key, node, is_ordered)
+        if self.queue.node().is_some_and(|other| other != node) || request.write && self.is_write_paced(key, is_ordered)
         {
             return None;
         }
-        let after = match self.queue.turn_of(self.requests, key, self.shards.nodes.enabled_level()) {
+        let after = match self.queue.turn_of(self.requests, key) {
             Turn::Free => None,
             Turn::After(sequence) => Some(sequence),
             Turn::Later => return None,
@@ -206,11 +205,11 @@ impl Sender<'_> {
 
     /// Whether a write waits for replies: to earlier reads that it could overtake, or during slow start.
     #[inline(always)]
-    fn is_write_paced(&mut self, key: RequestKey, node: NodeIndex, is_ordered: Option<bool>) -> bool {
+    fn is_write_paced(&mut self, key: RequestKey, is_ordered: Option<bool>) -> bool {
         let (queue, requests) = (&mut *self.queue, &*self.requests);
         let may_have_large_reply =
             || requests[key].backend.read.logging == Logging::Yes || requests[key].has_unbounded_reply();
-        queue.delays_writes(self.shards.nodes.links[node].level)
+        queue.delays_writes()
             || is_ordered.is_some_and(|is_ordered| queue.has_conflicting_read(requests, is_ordered))
             || queue.waits_for_slow_start(may_have_large_reply)
             || queue.waits_for_resends(|| requests[key].body().len() >= LONG_REQUEST_BYTES)
@@ -224,9 +223,6 @@ impl Sender<'_> {
         let id = self.requests.id(key);
         let request = &mut self.requests[key];
         request.backend.sent_at = self.shards.nodes.routing.changes();
-        if request.backend.read.after_writes || request.backend.read.logging == Logging::Yes {
-            request.attach_source_early(self.shards.nodes.enabled_level());
-        }
         let cost_bytes = request.cost_bytes;
         let log_time = self.shards.nodes.routing.shard(queue.shard()).log_time;
         let named = request.name(self.env.settings().session, &mut self.shards.write_ids, log_time, after);

@@ -4,16 +4,13 @@
 //! - Each write behind it is *guarded* by the write before it. The shard skips it unless that one has taken effect.
 //! - The reply to a read is discarded if it arrives before an unproven or guarded request ahead of it has left the queue.
 //!
-//! A stray or a skip closes the queue like a refusal. It then starts again in order, and the call goes to its coordinator alone. Without
-//! guards, below feature level 2, a write waits for the call's reply instead.
+//! A stray or a skip closes the queue like a refusal. It then starts again in order, and the call goes to its coordinator alone.
 
 use super::request::PendingKind;
 use super::{Request, Requests};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::txn::{NEEDS_LOCKS, SKIPPED, had_no_effect};
 use crate::proxy::clients::{Answer, RequestKey, ScriptAnswer};
-use crate::topology::Level;
-use crate::topology::gates::GUARDS_FROM;
 
 /// A queue's *chained* requests: unproven calls, and writes that have been sent with a guard under their current write IDs.
 #[derive(Debug)]
@@ -96,16 +93,16 @@ fn ahead_of(requests: &Requests, key: RequestKey) -> impl Iterator<Item = &Reque
 impl Chain {
     /// Decides about the next request of a queue that has `in_flight` requests.
     #[inline]
-    pub fn turn_of(&self, requests: &Requests, key: RequestKey, in_flight: u32, level: Level) -> Turn {
+    pub fn turn_of(&self, requests: &Requests, key: RequestKey, in_flight: u32) -> Turn {
         if self.in_flight == 0 && !requests[key].may_stray {
             Turn::Free
         } else {
-            self.turn_in_chain(requests, key, in_flight, level)
+            self.turn_in_chain(requests, key, in_flight)
         }
     }
 
     #[inline(never)]
-    fn turn_in_chain(&self, requests: &Requests, key: RequestKey, in_flight: u32, level: Level) -> Turn {
+    fn turn_in_chain(&self, requests: &Requests, key: RequestKey, in_flight: u32) -> Turn {
         let request = &requests[key];
         let Some(previous) = ahead_of(requests, key).next() else { return Turn::Free };
         if request.is_rerun() || previous.is_rerun() || in_flight >= self.depth {
@@ -117,7 +114,7 @@ impl Chain {
         let Some(write) = ahead_of(requests, key).find(|it| it.write).filter(|it| it.is_chained()) else {
             return Turn::Free;
         };
-        let can_guard = level >= GUARDS_FROM && write.has_one_record() && request.has_one_record();
+        let can_guard = write.has_one_record() && request.has_one_record();
         write.backend.identity.filter(|_| can_guard).map_or(Turn::Later, |it| Turn::After(it.id.sequence))
     }
 

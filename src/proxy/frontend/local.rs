@@ -25,7 +25,7 @@ use crate::proxy::process::{
 };
 use crate::proxy::routing::{Backend, Scatter};
 use crate::topology::config::UserList;
-use crate::topology::gates::{MESSAGES_FROM, SHARED_EVENTS_FROM};
+use crate::topology::gates::SHARED_EVENTS_FROM;
 use crate::topology::{DATABASE_NUMBERS, Level};
 
 /// The process information that the commands can query.
@@ -64,7 +64,7 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     }
 
     fn has_messages(&self) -> bool {
-        B::HAS_MESSAGES && self.backend.enabled_level() >= MESSAGES_FROM
+        B::HAS_MESSAGES
     }
 
     fn admit_prefixes(&self, prefixes: &[&[u8]]) -> Result<(), String> {

@@ -142,7 +142,7 @@ impl<B: BackendFeatures> Frontend<B> {
         }
         // Even a non-blocking take tries one shard at a time, instead of locking all of its queues.
         let is_cross_shard = spec.queue == Some(QueueHandling::TakesInTurn)
-            && self.router.backend.coordinates() == Some(true)
+            && B::COORDINATES
             && matches!(
                 self.router.backend.locate(spec, args, self.router.selection(id)),
                 Err(Misplaced::SeveralShards)

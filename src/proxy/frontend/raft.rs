@@ -21,7 +21,7 @@ use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for
 use crate::proxy::leaders::{LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
 use crate::proxy::routing::{Merged, Router, TickRate};
-use crate::topology::gates::{MESSAGES_FROM, SCRIPTS_FROM, SEARCH_FROM, SWAP_FROM, SYNC_FROM};
+use crate::topology::Level;
 use crate::topology::{Catalog, NodeName};
 
 /// While a frame beyond this size is arriving, responses may be waiting behind it.
@@ -75,10 +75,7 @@ impl FeatureSet<RaftShards> for RaftFeatures {
         args: Args<'_>,
         error: CommandError,
     ) -> Result<&'static CommandSpec, Acceptance> {
-        if matches!(error, CommandError::UnknownCommand)
-            && is_search(args)
-            && router.backend.nodes.enabled_level() >= SEARCH_FROM
-        {
+        if matches!(error, CommandError::UnknownCommand) && is_search(args) && resolve(args).is_err() {
             return Err(router.refuse_known(id, &crate::protocol::search::errors::unsupported(args.name())));
         }
         let Some(spec) = resolve(args).ok().filter(|spec| router.backend.nodes.is_enabled(spec.level).is_none()) else {
@@ -101,24 +98,22 @@ impl FeatureSet<RaftShards> for RaftFeatures {
     ) -> Result<(), Acceptance> {
         match spec.id {
             CommandId::Publish | CommandId::SPublish => Err(self.pubsub.handle_publish(router, id, spec, args)),
-            CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => router.await_level(id, MESSAGES_FROM),
+            CommandId::Client if args.is(1, "tracking") && args.is(2, "on") => router.await_level(id, Level::OLDEST),
             CommandId::Client if args.is(1, "maint_notifications") => {
                 self.discovery.configure(id, args);
                 Ok(())
             }
             CommandId::Client => self.other_proxies.handle(router, peers, id, spec, args),
-            CommandId::Sync => router.await_level(id, SYNC_FROM).and_then(|()| handle_sync(router, id, spec)),
-            CommandId::SwapDb => router.await_level(id, SWAP_FROM),
-            // The proxy answers `FUNCTION FLUSH` itself only once it knows that the cluster has no functions.
-            CommandId::Function => router.await_level(id, SCRIPTS_FROM),
+            CommandId::Sync => router.await_level(id, Level::OLDEST).and_then(|()| handle_sync(router, id, spec)),
+            // Before the first catalog, these resolve to their forms for a proxy without Pontoon's shards.
+            CommandId::SwapDb | CommandId::Function => router.await_level(id, Level::OLDEST),
             CommandId::Cluster if router.core.env.server_state().cluster.is_enabled() => router.await_roster(id),
             CommandId::Sentinel => router.await_readiness(id),
             CommandId::Config => {
                 router.await_memory(id, spec, args)?;
                 self.other_proxies.share_events(router, id, spec, args)
             }
-            CommandId::Info => router.await_version(id).and_then(|()| router.await_memory(id, spec, args)),
-            CommandId::Hello => router.await_version(id),
+            CommandId::Info => router.await_memory(id, spec, args),
             _ => self.pubsub.await_earlier_messages(router, id, spec),
         }
     }

@@ -14,8 +14,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::pubsub::{KEPT, NoticeKind};
-use crate::topology::gates::REACH_FROM;
-use crate::topology::{Level, NodeName};
+use crate::topology::NodeName;
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
@@ -48,20 +47,13 @@ impl Isolation {
     }
 
     /// Asks about the other proxies if that is due. Returns the kinds of notification that clients may have missed.
-    pub fn tick(
-        &mut self,
-        level: Level,
-        routing: &RoutingTable,
-        links: &mut Links,
-        now: Moment,
-    ) -> &'static [NoticeKind] {
+    pub fn tick(&mut self, routing: &RoutingTable, links: &mut Links, now: Moment) -> &'static [NoticeKind] {
         if routing.lacking().next().is_none() {
             *self = Self::default();
             return &[];
         }
         self.others.take_if(|(at, _)| now.since(*at) >= ANSWER_AGE_MAX);
-        if level >= REACH_FROM
-            && self.asked.is_none_or(|at| now.since(at) >= ASK_EVERY)
+        if self.asked.is_none_or(|at| now.since(at) >= ASK_EVERY)
             && let Some(node) = roster::source(links, routing)
         {
             self.asked = Some(now);

@@ -86,7 +86,7 @@ impl Link {
             merged_at: None,
             leaving: false,
             address: LinkAddress::default(),
-            level: Level::FIRST,
+            level: Level::OLDEST,
             revision: Revision(0),
             memory: Default::default(),
             hub: HubLink::default(),

@@ -15,7 +15,6 @@ use crate::protocol::reports::memory::{MemoryReport, SettingChange};
 use crate::protocol::reports::room::NodeRoom;
 use crate::proxy::process::{MemoryRequest, NodeIndex};
 use crate::topology::config::MemoryConfig;
-use crate::topology::gates::FOOTPRINTS_FROM;
 use crate::topology::{Catalog, MemoryChange, Slot};
 
 /// How long to wait for a connected node that does not respond, plus a round trip for each exchange.
@@ -102,7 +101,7 @@ pub fn rooms(catalog: &Catalog, routing: &RoutingTable, links: &Links) -> Vec<No
             Some(store) => (store.data_bytes, store.data_limit_bytes),
             None => (report.used_bytes, report.limit_bytes()),
         };
-        let counts_footprints = catalog.level >= FOOTPRINTS_FROM && report.store.is_none();
+        let counts_footprints = report.store.is_none();
         let name = node.name.to_string();
         rooms.insert(&node.name, NodeRoom { name, used_bytes, limit_bytes, slots: Vec::new(), counts_footprints });
     }

@@ -156,7 +156,7 @@ impl Nodes {
             routing: RoutingTable::new(zone),
             links: Links::default(),
             catalog: None,
-            enabled_level: Level::FIRST,
+            enabled_level: Level::OLDEST,
             script_steps: None,
             catalog_fetch: CatalogFetch::default(),
             last_report: LastReport::default(),
@@ -183,7 +183,7 @@ impl Nodes {
 
     /// Returns the kinds of notification that clients may have missed, because nodes are out of reach.
     pub fn review_isolation(&mut self, now: Moment) -> &'static [NoticeKind] {
-        self.isolation.tick(self.enabled_level, &self.routing, &mut self.links, now)
+        self.isolation.tick(&self.routing, &mut self.links, now)
     }
 
     #[inline]
@@ -221,9 +221,9 @@ impl Nodes {
         self.catalog.as_ref()?.nodes.get(&self.routing.node(node).name)?.incarnation
     }
 
-    /// The cluster's feature level, as far as it is known.
+    /// The feature level of the catalog, or the oldest that is served if there is none yet.
     pub fn level(&self) -> Level {
-        self.catalog.as_ref().map_or(Level::FIRST, |catalog| catalog.level)
+        self.catalog.as_ref().map_or(Level::OLDEST, |catalog| catalog.level)
     }
 
     /// Enables the cluster's feature level for clients once all connected nodes know of it, so that any leader logs at that level.
@@ -236,9 +236,9 @@ impl Nodes {
         }
     }
 
-    /// Whether clients may use a feature level. `None` if that is not known yet, or if the level is about to be enabled.
+    /// Whether clients may use a feature level. `None` before the first catalog, or if the level is about to be enabled.
     pub fn is_enabled(&self, level: Level) -> Option<bool> {
-        let is_below = self.catalog.is_some() && self.level() < level;
+        let is_below = self.catalog.as_ref()?.level < level;
         if self.enabled_level >= level { Some(true) } else { is_below.then_some(false) }
     }
 
@@ -251,7 +251,7 @@ impl Nodes {
         let changes = self.routing.adopt(catalog);
         self.catalog = Some(catalog.clone());
         self.script_steps = catalog.script_limit();
-        self.leave_older(cx, catalog.level);
+        self.leave_older(cx, catalog.level.demanded());
         self.count_new_shards(cx);
         self.follow(cx, changes);
         if known.is_none() {
@@ -267,7 +267,7 @@ impl Nodes {
         for node in self.links.nodes() {
             let link = &self.links[node];
             if link.is_open() && link.level < level {
-                let reason = format!("the cluster is at level {level} now, which it does not understand");
+                let reason = format!("the cluster needs level {level} now, which it does not understand");
                 self.give_up_link(cx, node, &LinkError::Older(reason));
             }
         }

@@ -17,9 +17,7 @@ use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::proxy::process::{Env, NodeIndex, OrderLimit, Process, ServerState, Settings};
-use crate::topology::gates::{
-    AGREED_MASTER_FROM, LOAD_REPORTS_FROM, OFFER_REPORTED_FROM, ONE_MASTER_FROM, REACH_FROM, SENTINEL_PORTS_FROM,
-};
+use crate::topology::gates::ONE_MASTER_FROM;
 use crate::topology::{Catalog, Level, NodeName, Release};
 
 /// How often the proxy recounts its users.
@@ -68,7 +66,7 @@ impl Reporter<'_> {
             endpoint: (has_one_master || !presence.is_withheld).then(|| presence.endpoint.clone()),
             ready_since_ms: if has_one_master { self.last.ready_since_ms } else { 0 },
             hides_from_map: has_one_master && !presence.shares_map(),
-            replica: self.server_state.cluster.replica.filter(|_| self.enabled_level >= AGREED_MASTER_FROM),
+            replica: self.server_state.cluster.replica,
             tls: self.process.tls_report(self.now),
             users: self.last.users.0.clone(),
             listeners: Some(self.last.listeners).filter(|count| *count > 0),
@@ -77,7 +75,7 @@ impl Reporter<'_> {
             is_exposed: self.process.access.is_exposed,
             is_ending: self.last.is_ending,
             is_unready: !self.last.is_ready,
-            offered_level: Some(self.enabled_level).filter(|level| *level >= OFFER_REPORTED_FROM),
+            offered_level: Some(self.enabled_level),
             lacks: self.last.lacks.clone(),
             zone: self.settings.zone.clone(),
             order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
@@ -107,8 +105,8 @@ impl Reporter<'_> {
         std::mem::replace(&mut self.last.listeners, listeners) != listeners || before != self.last.users.0
     }
 
-    /// Sends the report to all nodes if it has changed. `level` is the cluster's feature level.
-    pub fn send_changes(mut self, level: Level) {
+    /// Sends the report to all nodes if it has changed.
+    pub fn send_changes(mut self) {
         let mut problem = self.process.file_trouble();
         if let Some(reason) = &mut problem {
             let most = reason.len().min(ProxyReport::REASON_BYTES_MAX);
@@ -116,14 +114,14 @@ impl Reporter<'_> {
         }
         let tls = self.process.tls_report(self.now);
         let enabled_level = std::mem::replace(&mut self.last.enabled_level, self.enabled_level);
-        let is_raised = enabled_level != self.enabled_level && self.enabled_level >= OFFER_REPORTED_FROM;
-        let has_new_counts = !level.is_first() && self.recount_users();
-        let is_ready = self.process.not_ready().is_none() || self.last.is_ready && level < SENTINEL_PORTS_FROM;
+        let is_raised = enabled_level != self.enabled_level;
+        let has_new_counts = self.recount_users();
+        let is_ready = self.process.not_ready().is_none();
         let since_ms = self.process.ready_since_ms();
         let has_new_readiness = (self.last.is_ready, self.last.ready_since_ms) != (is_ready, since_ms);
         self.last.is_ready = is_ready;
         self.last.ready_since_ms = since_ms;
-        let lacks: Vec<NodeName> = self.routing.lacking().filter(|_| level >= REACH_FROM).cloned().collect();
+        let lacks: Vec<NodeName> = self.routing.lacking().cloned().collect();
         let has_new_reach = std::mem::replace(&mut self.last.lacks, lacks) != self.last.lacks;
         let begins_drain = !self.last.is_ending && self.process.is_draining();
         self.last.is_ending |= begins_drain;
@@ -155,7 +153,7 @@ impl LoadForwarder {
 
     /// Sends the report to the catalog nodes that lack it. If none of them is connected, sends it to one other node.
     pub fn send(&self, catalog: Option<&Catalog>, routing: &RoutingTable, links: &mut Links) {
-        let Some(catalog) = catalog.filter(|it| !self.0.is_empty() && it.level >= LOAD_REPORTS_FROM) else { return };
+        let Some(catalog) = catalog.filter(|_| !self.0.is_empty()) else { return };
         let keeps_catalog = |node: &NodeIndex| catalog.catalog_shard().replica_on(&routing.node(*node).name).is_some();
         let mut recipients: Vec<NodeIndex> = links.open_nodes().filter(keeps_catalog).collect();
         if recipients.is_empty() {
@@ -187,8 +185,7 @@ impl Nodes {
 
     /// Sends the nodes what they lack of both reports.
     pub fn send_reports(&mut self, env: &Env) {
-        let level = self.level();
-        self.reporter(env).send_changes(level);
+        self.reporter(env).send_changes();
         self.load.send(self.catalog.as_deref(), &self.routing, &mut self.links);
     }
 

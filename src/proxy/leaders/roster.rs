@@ -14,7 +14,6 @@ use crate::net::Moment;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::{Roster, RosterEntry, RosterTag};
 use crate::proxy::process::{Departure, NodeIndex};
-use crate::topology::gates::BRIEF_POLLS_FROM;
 
 /// How long a roster is cached, and the minimum interval between requests for it.
 pub const FRESH: Duration = Duration::from_millis(100);
@@ -86,7 +85,7 @@ pub fn refresh(links: &mut Links, routing: &RoutingTable, now: Moment) -> bool {
 }
 
 fn ask(node: NodeIndex, links: &mut Links) {
-    let tag = links[node].roster.tag.filter(|_| links[node].level >= BRIEF_POLLS_FROM);
+    let tag = links[node].roster.tag;
     links.send(node, |out| put_message(out, Kind::Roster, |out| out.extend(tag.iter().flat_map(RosterTag::bytes))));
 }
 

@@ -120,8 +120,8 @@ pub const EVENT_CLASSES: &str = "notify-keyspace-events";
 pub const MEMORY_LIMIT: &str = "maxmemory";
 pub const EVICTION_POLICY: &str = "maxmemory-policy";
 /// The refusal for the two memory parameters when the request cannot be forwarded to the cluster.
-pub const OF_THE_CLUSTER: &str = "it is the cluster's: set it under [memory] in shards.toml, or through a proxy outside of MULTI, \
-    once an upgrade is finished; a node's own limit is its --max-memory";
+pub const OF_THE_CLUSTER: &str = "it is the cluster's: set it under [memory] in shards.toml, or through a proxy outside of MULTI; \
+    a node's own limit is its --max-memory";
 const SLOW_LOG_MICROSECONDS: &str = "slowlog-log-slower-than";
 const SLOW_LOG_ENTRIES: &str = "slowlog-max-len";
 /// For the logs of large requests and of large replies.

@@ -9,12 +9,11 @@ use crate::protocol::command::CommandSpec;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::Acceptance;
 use crate::proxy::process::ClientId;
-use crate::topology::gates::ALL_KEYS_FROM;
 
 impl<B: Backend> Router<B> {
-    /// Whether there are several shards, and their coordinators support such requests.
+    /// Whether there are several shards, which can coordinate such requests.
     pub(super) fn coordinates_all_keys(&self) -> bool {
-        self.backend.enabled_level() >= ALL_KEYS_FROM && self.backend.forwards_calls()
+        B::COORDINATES && self.backend.forwards_calls()
     }
 
     #[cold]

@@ -59,11 +59,6 @@ pub trait ShardMap {
         false
     }
 
-    /// Whether a shard can coordinate a cross-shard transaction now. `None` if not known yet.
-    fn coordinates(&self) -> Option<bool> {
-        Some(false)
-    }
-
     /// Whether a script call without keys may need to be forwarded to another shard, and can be.
     fn forwards_calls(&self) -> bool {
         false
@@ -84,7 +79,7 @@ pub trait ShardMap {
         None
     }
 
-    /// Whether the shards support databases other than 0. `None` if not known yet.
+    /// Whether the shards support databases other than 0. `None` until it is known which of them are spread.
     fn has_databases(&self) -> Option<bool> {
         Some(false)
     }
@@ -94,7 +89,7 @@ pub trait ShardMap {
         self.enabled_level()
     }
 
-    /// The feature level that requests from a proxy to its shards may use.
+    /// The feature level that requests from a proxy to its shards may use. Only Pontoon's nodes have one above the first.
     fn enabled_level(&self) -> Level {
         Level::FIRST
     }

@@ -49,7 +49,7 @@ impl<B: Backend> Router<B> {
     ) -> Result<Destination, Acceptance> {
         let selection = self.selection(id);
         match self.backend.locate(spec, args, selection) {
-            Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
+            Err(Misplaced::SeveralShards) if B::COORDINATES => {
                 let first = spec.slots(args, selection).next();
                 self.find_coordinator(id, first)?.ok_or_else(|| self.handle_unrouted(id, spec, args))
             }
@@ -64,7 +64,7 @@ impl<B: Backend> Router<B> {
     #[cold]
     pub fn find_coordinator(&mut self, id: ClientId, record: Option<Slot>) -> Result<Option<Destination>, Acceptance> {
         let location = record.and_then(|slot| self.backend.locate_slot(slot));
-        let coordinator = location.filter(|_| self.backend.coordinates() == Some(true)).map(Destination::Coordinator);
+        let coordinator = location.map(Destination::Coordinator);
         if self.core.clients[id].order.is_batching() || planted::is(Bug::TxnOvertakes) {
             return Ok(coordinator);
         }
@@ -87,15 +87,13 @@ impl<B: Backend> Router<B> {
             Destination::Coordinator(location) => {
                 let request = &mut self.core.requests[key];
                 (request.shard, request.slot) = (location.shard, location.slot);
-                request.attach_source_early(self.backend.enabled_level());
                 self.core.await_answer(key);
                 self.backend.enqueue_cross_shard(&mut self.core, key);
             }
         }
     }
 
-    /// Reruns a call that strayed although it was not expected to: at feature level 1, the cluster's only shard has begun to split. It
-    /// fails instead if other requests of its client may have overtaken it.
+    /// Reruns a call that strayed although it was not expected to. It fails instead if other requests of its client may have overtaken it.
     #[cold]
     pub fn send_under_locks(&mut self, key: RequestKey) {
         count_stray(&self.core, key);

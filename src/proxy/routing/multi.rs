@@ -43,10 +43,10 @@ impl<B: Backend> Router<B> {
         let slots = spec.slots(args, selection);
         let first = selection.database.slot(args.get(1));
         let placed = shard_with(&mut self.core.clients[id].session, &self.backend, slots.clone());
-        let shard = match (placed, self.backend.coordinates()) {
-            (Err(Misplaced::SeveralShards), Some(false)) => return self.fail_watch(id, errors::CROSS_SLOT),
-            (Ok(_), _) | (Err(Misplaced::SeveralShards), Some(true)) => self.backend.owner(first),
-            (Err(_), _) => None,
+        let shard = match placed {
+            Err(Misplaced::SeveralShards) if !B::COORDINATES => return self.fail_watch(id, errors::CROSS_SLOT),
+            Ok(_) | Err(Misplaced::SeveralShards) => self.backend.owner(first),
+            Err(Misplaced::NoOwner) => None,
         };
         let Some(shard) = shard else { return self.watch_without_owner(id) };
         let added = args.from(1).map(<[u8]>::len);
@@ -54,7 +54,7 @@ impl<B: Backend> Router<B> {
             return self.fail_watch(id, &error);
         }
         let is_multi_slot = slots.clone().any(|slot| slot != first);
-        if is_multi_slot && self.backend.coordinates() == Some(true) && self.backend.forwards_calls() {
+        if is_multi_slot && B::COORDINATES && self.backend.forwards_calls() {
             return self.watch_by_slot(id, spec, args);
         }
         if is_multi_slot && self.backend.must_wait_for(&mut self.core, id, slots) {
@@ -104,10 +104,10 @@ impl<B: Backend> Router<B> {
             return self.refuse_queued(id, &errors::every_shard_in_multi(spec.name));
         }
         let placed = shard_with(&mut self.core.clients[id].session, &self.backend, spec.slots(args, selection));
-        match (placed, self.backend.coordinates()) {
-            (Ok(_), _) if !self.selects_too_early(spec, args) => {}
-            (Err(Misplaced::SeveralShards), Some(true)) => {}
-            (Err(Misplaced::SeveralShards), Some(false)) => return self.refuse_queued(id, errors::CROSS_SLOT),
+        match placed {
+            Ok(_) if !self.selects_too_early(spec, args) => {}
+            Err(Misplaced::SeveralShards) if B::COORDINATES => {}
+            Err(Misplaced::SeveralShards) => return self.refuse_queued(id, errors::CROSS_SLOT),
             _ => {
                 let acceptance = self.wait_for_owner(id);
                 return if acceptance == Acceptance::Accepted {
@@ -169,7 +169,7 @@ impl<B: Backend> Router<B> {
         let (slot, is_multi_slot) = (transaction.first_slot(), transaction.slots().nth(1).is_some());
         let destination = match shard {
             Ok(shard) => Ok(shard.map(|shard| Destination::Shard(KeyLocation { shard, slot, is_multi_slot }))),
-            Err(Misplaced::SeveralShards) if self.backend.coordinates() != Some(false) => {
+            Err(Misplaced::SeveralShards) if B::COORDINATES => {
                 self.find_coordinator(id, slot.or_else(|| Slot::all().next()))?.map(Some).ok_or(Misplaced::NoOwner)
             }
             Err(misplaced) => Err(misplaced),

@@ -4,8 +4,6 @@ use super::objects::{self, MANIFESTS};
 use super::store::{ObjectVersion, Place};
 use super::{BackupError, BackupKey, BackupStore, framing};
 use crate::net::spawn_blocking;
-use crate::topology::Level;
-use crate::topology::gates::COMPRESSED_BACKUPS_FROM;
 
 /// The damage of an object that does not exist.
 pub const MISSING: &str = "it is missing";
@@ -18,12 +16,11 @@ const KEY_TRIALS_MAX: usize = 100;
 pub struct Archive {
     pub(super) store: BackupStore,
     key: Option<BackupKey>,
-    level: Level,
 }
 
 impl Archive {
     pub const fn new(store: BackupStore, key: Option<BackupKey>) -> Self {
-        Self { store, key, level: Level::NEWEST }
+        Self { store, key }
     }
 
     /// A handle with this key, or without it if the store already holds an unencrypted backup.
@@ -49,11 +46,6 @@ impl Archive {
             archive.key = Some(key);
         }
         Ok(archive)
-    }
-
-    /// A handle that writes the format for a cluster at this feature level.
-    pub(super) fn at_level(&self, level: Level) -> Self {
-        Self { level, ..self.clone() }
     }
 
     pub(super) fn store(&self) -> &dyn Place {
@@ -121,10 +113,7 @@ impl Archive {
     }
 
     fn seal(&self, name: &str, content: &[u8]) -> Vec<u8> {
-        match &self.key {
-            None if self.level < COMPRESSED_BACKUPS_FROM => framing::seal_uncompressed(name, content),
-            key => framing::seal(name, content, key.as_ref()),
-        }
+        framing::seal(name, content, self.key.as_ref())
     }
 
     /// Runs an operation on a blocking thread.

@@ -39,11 +39,6 @@ pub fn seal(name: &str, content: &[u8], key: Option<&BackupKey>) -> Vec<u8> {
     with_trailer(name, bytes)
 }
 
-/// Frames an object in format 1, which release 0.2.0 can read.
-pub fn seal_uncompressed(name: &str, content: &[u8]) -> Vec<u8> {
-    with_trailer(name, [FORMAT_1, content].concat())
-}
-
 /// Verifies an object of either format, and returns its content. With a key, only encrypted objects are accepted, because anyone with
 /// access to the store could have written the others.
 pub fn unseal(name: &str, mut bytes: Vec<u8>, key: Option<&BackupKey>) -> Result<Vec<u8>, BackupError> {
@@ -93,6 +88,10 @@ fn trailer(name: &str, bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn seal_uncompressed(name: &str, content: &[u8]) -> Vec<u8> {
+        with_trailer(name, [FORMAT_1, content].concat())
+    }
 
     fn key(byte: u8) -> BackupKey {
         BackupKey::of_file(&[byte; 32]).unwrap()

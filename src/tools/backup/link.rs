@@ -80,7 +80,7 @@ impl ReadCluster {
     pub async fn look_for_revert(&self) {
         let known = self.catalog();
         let nodes = Target::of_both(&known, &self.file);
-        let reports = reports_in(self.operator.ask_all_within(&nodes, &self.status_request(), PATIENCE).await);
+        let reports = reports_in(self.operator.ask_all_within(&nodes, &ControlRequest::BriefStatus, PATIENCE).await);
         if reports.iter().any(leads_catalog) && reports.iter().all(|report| report.revision < known.revision) {
             self.reload().await;
         }
@@ -89,7 +89,8 @@ impl ReadCluster {
     /// The last reports that backups have sent to the nodes. Returns `None` without the catalog's leader, because the nodes that answer
     /// may then be cut off.
     pub async fn backup_reports(&self) -> Option<Vec<BackupReport>> {
-        let reports = reports_in(self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await);
+        let reports =
+            reports_in(self.operator.ask_all_within(&self.nodes(), &ControlRequest::BriefStatus, PATIENCE).await);
         let has_leader = reports.iter().any(leads_catalog);
         has_leader.then(|| reports.into_iter().flat_map(|report| report.backups).collect())
     }
@@ -111,10 +112,6 @@ impl ReadCluster {
         let answers = self.operator.ask_all_within(nodes, &ControlRequest::Catalog, PATIENCE).await;
         let catalog_in = |answer| if let Ok(ControlReply::Catalog(catalog)) = answer { catalog } else { None };
         answers.into_iter().filter_map(catalog_in).max_by_key(|catalog| catalog.revision)
-    }
-
-    fn status_request(&self) -> ControlRequest {
-        ControlRequest::brief_status(self.catalog().level)
     }
 
     fn adopt(&self, catalog: Box<Catalog>) {
@@ -146,7 +143,7 @@ impl ReadCluster {
 
     /// The local clock's distance from the median of the nodes' clocks, if any node responds.
     pub async fn clock_distance(&self) -> Option<Duration> {
-        let answers = self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::BriefStatus, PATIENCE).await;
         let mut dates: Vec<u64> = reports_in(answers).iter().filter_map(|report| report.clock.date_ms).collect();
         dates.sort_unstable();
         dates.get(dates.len() / 2).map(|median| Duration::from_millis(median.abs_diff(self.clock.wall().get())))
@@ -154,7 +151,7 @@ impl ReadCluster {
 
     /// The commit index of each shard whose leader responds.
     pub async fn committed(&self) -> LogPositions {
-        let answers = self.operator.ask_all_within(&self.nodes(), &self.status_request(), PATIENCE).await;
+        let answers = self.operator.ask_all_within(&self.nodes(), &ControlRequest::BriefStatus, PATIENCE).await;
         let reports = reports_in(answers);
         let mut positions = LogPositions::new();
         for leader in reports.iter().flat_map(|report| &report.replicas).filter(|it| it.role == Role::Leader) {
@@ -194,7 +191,7 @@ impl ReadCluster {
         let catalog = self.catalog();
         let records = catalog.shard(shard).into_iter().flat_map(|record| record.all_replicas());
         let targets: Vec<_> = records.filter_map(|it| Target::of_node(&catalog, &self.file, &it.node)).collect();
-        let answers = self.operator.ask_all_within(&targets, &self.status_request(), PATIENCE).await;
+        let answers = self.operator.ask_all_within(&targets, &ControlRequest::BriefStatus, PATIENCE).await;
         let (mut found, mut trouble) = (Vec::new(), "no node has a replica that can be read".to_owned());
         for (target, answer) in targets.into_iter().zip(answers) {
             match answer {

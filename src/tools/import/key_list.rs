@@ -79,7 +79,7 @@ fn parse(line: &[u8]) -> Result<Option<ListedKey>> {
     let dumped = words.next().and_then(|word| word.strip_prefix(b"key="));
     let key = match dumped.zip(words.find_map(|word| word.strip_prefix(b"exp=").and_then(parse_i64))) {
         Some((name, seconds)) => ListedKey {
-            name: percent_decoded(name).context("its key has a % without two digits")?,
+            name: percent_encoding::percent_decode(name).collect(),
             expire_at_ms: (seconds > 0).then(|| seconds.unsigned_abs().saturating_mul(1000)),
         },
         None if line == b"END" => return Ok(None),
@@ -95,12 +95,6 @@ fn parse(line: &[u8]) -> Result<Option<ListedKey>> {
         key.name.len()
     );
     Ok(Some(key))
-}
-
-fn percent_decoded(text: &[u8]) -> Option<Vec<u8>> {
-    // The library would keep a `%` that has no digits.
-    let has_digits = |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-    text.split(|byte| *byte == b'%').skip(1).all(has_digits).then(|| percent_encoding::percent_decode(text).collect())
 }
 
 #[cfg(test)]
@@ -126,7 +120,6 @@ mod tests {
         for (text, error) in [
             (&b"a\n\nb c"[..], "line 3: \"b c\" is not one key: it has a space or a control character"),
             (b"a\rb\r", "line 1 has a CR in it: lines end with LF, or CR LF"),
-            (b"key=%4 exp=1", "line 1: its key has a % without two digits"),
             (&[b'k'; 251], "line 1: a key has 1 to 250 bytes, not 251"),
             (b"\xff\xfea\0\n\0", "it is UTF-16 or binary: save it as UTF-8"),
         ] {

@@ -43,6 +43,32 @@ fn a_mistyped_destination_creates_nothing() {
 }
 
 #[test]
+fn a_web_proxy_gets_its_password_and_errors_do_not() {
+    let (store, proxy) = (FakeS3::start(|_| None), FakeS3::start(|_| Some(Response::new(403, ""))));
+    let home = tempfile::tempdir().unwrap();
+    let check = |variables: &[(&str, &str)]| {
+        let mut command = pontoon();
+        command.env_clear().env("HOME", home.path()).env("AWS_ENDPOINT_URL", &store.endpoint);
+        command.env("AWS_ACCESS_KEY_ID", "key").env("AWS_SECRET_ACCESS_KEY", "secret").envs(variables.iter().copied());
+        let text = printed(&command.args(["backup", URL, "--check"]).output().unwrap());
+        assert!(!text.contains("hunter2"), "{text}");
+        text
+    };
+    let address = proxy.endpoint.replace("//", "//me:hunter2@");
+    let text = check(&[("http_proxy", &address)]);
+    assert!(text.contains(&format!("through the web proxy {}/ answers 403", proxy.endpoint)), "{text}");
+    assert_eq!(proxy.state().requests[0].header("proxy-authorization"), "Basic bWU6aHVudGVyMg==");
+    let text = check(&[("HTTP_PROXY", "ftp://me:hunter2@proxy")]);
+    assert!(text.contains("HTTP_PROXY is not like http://HOST:PORT"), "{text}");
+    assert_eq!(store.state().requests.len(), 0);
+
+    let proxied = proxy.state().requests.len();
+    check(&[("http_proxy", &address), ("NO_PROXY", "other,127.0.0.0/8")]);
+    assert!(!store.state().requests.is_empty());
+    assert_eq!(proxy.state().requests.len(), proxied);
+}
+
+#[test]
 fn a_bucket_does_what_a_directory_does() {
     let bucket = FakeS3::start(unreliable());
     let (old, mut new) = (Cluster::start(1, &[&[1], &[1], &[1]], &[]), empty_nodes(1, &[&[1]]));

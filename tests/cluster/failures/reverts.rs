@@ -8,9 +8,7 @@ use pontoon::cluster::client::operator::{Operator, Target};
 use pontoon::net::Entropy;
 use pontoon::net::tls::new_secret;
 use pontoon::protocol::internal::control::{ControlReply, ControlRequest};
-use pontoon::protocol::internal::frame::{
-    Heartbeat, Kind, NodeStatus, PREAMBLE, put_message, put_numbered, split_frame,
-};
+use pontoon::protocol::internal::frame::{Kind, PREAMBLE, put_message, put_numbered};
 use pontoon::topology::config::LinkPolicy;
 use pontoon::topology::{Catalog, ClusterId, Level, NodeName, Revision, ShardsConfig};
 use redis::Commands;
@@ -113,7 +111,7 @@ fn a_later_snapshot_is_sealed_and_the_proxy_exits() {
 }
 
 #[test]
-fn a_catalog_from_an_older_proxy_is_ignored() {
+fn a_catalog_from_a_proxy_ends_its_link() {
     let cluster = Cluster::start(1, &[&[1]], &[]);
     let port = ports(&cluster)[0];
     let mut later = catalog_at("n1", port);
@@ -122,22 +120,11 @@ fn a_catalog_from_an_older_proxy_is_ignored() {
     let mut out = PREAMBLE.to_vec();
     put_message(&mut out, Kind::Hello, |out| write!(out, "{hello}").unwrap());
     put_numbered(&mut out, Kind::Catalog, later.revision.0, &later.encode());
-    Heartbeat { sequence: 1, revision: later.revision, known: 0 }.put(&mut out);
     let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.write_all(&out).unwrap();
-    let mut input = Vec::new();
-    let status = loop {
-        let Some(frame) = split_frame(&input).unwrap() else {
-            assert_eq!((&socket).take(1).read_to_end(&mut input).unwrap(), 1, "the link stays open");
-            continue;
-        };
-        match (frame.kind == Kind::Status).then(|| NodeStatus::decode(frame.payload).unwrap()) {
-            Some(status) if status.sequence == 1 => break status,
-            _ => input.clear(),
-        }
-    };
-    assert!(status.revision < later.revision);
+    socket.read_to_end(&mut Vec::new()).expect("the node closes the link");
+    assert!(catalog_at("n1", port).revision < later.revision);
     cluster.end();
 }
 
@@ -178,8 +165,9 @@ fn without_proxies_a_node_learns_of_a_feature_level_and_of_stricter_access() {
             other => panic!("{other:?}"),
         });
     let founded = Catalog::found(ClusterId(1), 1, &ShardsConfig::parse(&text, "f").unwrap(), &incarnations.into());
-    ask("n1", ports[0], &ControlRequest::Init { catalog: Box::new(Catalog { level: Level(5), ..founded }) }).unwrap();
-    assert_eq!(catalog_at("n2", ports[1]).level, Level(5));
+    ask("n1", ports[0], &ControlRequest::Init { catalog: Box::new(Catalog { level: Level::OLDEST, ..founded }) })
+        .unwrap();
+    assert_eq!(catalog_at("n2", ports[1]).level, Level::OLDEST);
     save(&cluster.data("shards.secret"), &new_secret(&Entropy::seeded(1)));
     // Both changes need all nodes to answer, so the node misses them through a revert of its disk.
     snapshot(&mut cluster, &["n2"]);

@@ -54,7 +54,7 @@ fn nothing_is_answered_without_the_key_and_it_becomes_a_cookie() {
 
     let weak = dir.path().join("weak.key");
     fs::write(&weak, "hunter2\n").unwrap();
-    let args = ["page", "--config", config.to_str().unwrap(), "--listen", "127.0.0.1:0"];
+    let args = ["dashboard", "--config", config.to_str().unwrap(), "--listen", "127.0.0.1:0"];
     let refusal =
         Process::start(&[&args[..], &["--key", weak.to_str().unwrap()]].concat(), &dir.path().join("weak.log"))
             .err()

@@ -274,7 +274,7 @@ fn across(twins: &mut Twins, command: &Command) {
         seed: 1,
         date_us: 0,
     };
-    let (mut execution, mut locks) = (Execution::new(vec![start], twins.resident().level(), &owner), Vec::new());
+    let (mut execution, mut locks) = (Execution::new(vec![start], &owner), Vec::new());
     let log = |twins: &mut Twins, step: TxnStep<'_>| {
         twins.apply(&Entry::CrossShard { time: twins.time, step: &step.encoded() })
     };

@@ -98,9 +98,9 @@ pub fn search(bytes: &[u8]) {
         assert_eq!(Definition::decode(definition.canonical()), Ok(definition));
     }
     let definition = Definition::parse(&Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap();
-    drop(Plan::of_command(b"FT.HYBRID", &words, &definition, Level::NEWEST));
-    drop(Plan::parse(&words, false, &definition, Level::NEWEST));
-    if let Ok(plan) = Plan::parse(&words, true, &definition, Level::NEWEST)
+    drop(Plan::of_command(b"FT.HYBRID", &words, &definition));
+    drop(Plan::parse(&words, false, &definition));
+    if let Ok(plan) = Plan::parse(&words, true, &definition)
         && let Output::Rows(aggregation) = &plan.output
     {
         let allowance = &mut Allowance::new(1 << 20);

@@ -2,7 +2,6 @@
 
 use pontoon::net::Allocations;
 use pontoon::protocol::search::{Allowance, Cell, Collector, Definition, Output, Plan, ResultRow, merge_rows};
-use pontoon::topology::Level;
 
 const ROWS: usize = 2400;
 const REDUCERS: [&str; 6] =
@@ -26,7 +25,7 @@ fn reducers_are_charged_for_all_their_memory() {
     let definition = Definition::parse(&words("SCHEMA g NUMERIC n NUMERIC")).unwrap();
     for (reducer, group_size) in REDUCERS.into_iter().flat_map(|it| [1, 2, 12, 200].map(|size| (it, size))) {
         let reducers = String::from_iter((0..10).map(|number| format!(" REDUCE {reducer} AS r{number}")));
-        let plan = Plan::parse(&words(&format!("* GROUPBY 1 @g{reducers}")), true, &definition, Level::NEWEST).unwrap();
+        let plan = Plan::parse(&words(&format!("* GROUPBY 1 @g{reducers}")), true, &definition).unwrap();
         let Output::Rows(aggregation) = &plan.output else { unreachable!("it is an aggregation") };
         let row_of = |number: usize| {
             let value = |name: &Vec<u8>| if name == b"g" { number / group_size } else { number };

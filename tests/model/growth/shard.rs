@@ -281,7 +281,7 @@ fn commit_across(keyspace: &mut Keyspace, start: ExecutionStart) -> Vec<u8> {
     let log = |keyspace: &mut Keyspace, step: TxnStep<'_>| {
         keyspace.apply_blocking(&Entry::CrossShard { time: TIME, step: &step.encoded() }, &mut Vec::new()).unwrap();
     };
-    let mut execution = Execution::new(vec![start], keyspace.level(), &owner);
+    let mut execution = Execution::new(vec![start], &owner);
     let mut scratch = ScratchKeyspace::default();
     let mut locks: Vec<(u64, Prepared)> = Vec::new();
     let mut replies = loop {

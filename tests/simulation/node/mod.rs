@@ -16,7 +16,7 @@ use pontoon::node::machine::FrozenMachine;
 use pontoon::node::spool::SpoolJob;
 use pontoon::node::tier::{TierDone, TierJob};
 use pontoon::node::workers::Scope;
-use pontoon::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
+use pontoon::topology::Level;
 use pontoon::topology::{LogTime, ReplicaId, ShardId, Term};
 
 use self::scheduler::Task;
@@ -234,12 +234,12 @@ impl World {
         let Some(node) = self.leader(shard) else { return };
         self.call(node, shard, move |it| {
             let Some(replica) = it.engine.replica_mut(shard) else { return };
-            let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= CEILINGS_FROM) else { return };
+            let Some(keyspace) = replica.keyspace().filter(|it| it.level() >= Level::OLDEST) else { return };
             let mut entry = Vec::new();
-            let ceiling = if keyspace.level() >= OFFERS_FROM && keyspace.log_time().get() % 3 == 0 {
+            let ceiling = if keyspace.log_time().get() % 3 == 0 {
                 // Under scarcity, this size would also limit blocked clients, to less than any node offers them.
                 Ceiling { pause_bytes: 0, reply_bytes: 0, is_scarce: false, ..keyspace.ceiling() }
-            } else if keyspace.level() >= GRANTS_FROM && keyspace.log_time().get() % 2 == 0 {
+            } else if keyspace.log_time().get() % 2 == 0 {
                 Ceiling { grant_bytes: 0, ..keyspace.ceiling() }
             } else {
                 Ceiling { pause_bytes: 0, ..keyspace.ceiling() }

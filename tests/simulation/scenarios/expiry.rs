@@ -17,15 +17,16 @@ const EARLY_MAX_US: u64 = 1_000;
 const LATE_MAX_US: u64 = 500_000;
 
 /// Runs seeds until the follower answers reads in one. That depends on the proxy's zone, which the seed selects.
-fn a_key_expires_on_time(level: Level) {
-    assert!((0..SEEDS_MAX).any(|seed| read_until_expiry(seed, level)), "the follower has answered no read");
+#[test]
+fn a_fast_clock_expires_no_key_early() {
+    assert!((0..SEEDS_MAX).any(read_until_expiry), "the follower has answered no read");
 }
 
 /// Reads a key until it expires, while one follower's wall clock is a second ahead and its clocks run 5% fast. Returns whether that
 /// follower has answered reads.
-fn read_until_expiry(seed: u64, level: Level) -> bool {
+fn read_until_expiry(seed: u64) -> bool {
     println!("seed {seed}");
-    let mut setting = Setting::of_two_shards_at(3, level);
+    let mut setting = Setting::of_two_shards_at(3, Level::NEWEST);
     setting.limits.delays_tasks = false;
     let mut story = Story::start(World::new(Random::new(seed), &setting));
     let key = format!("{{{}}}", tags().next().expect("a tag").1);
@@ -47,15 +48,4 @@ fn read_until_expiry(seed: u64, level: Level) -> bool {
     let has_answered = replica.counts().reads > 0;
     story.end();
     has_answered
-}
-
-#[test]
-fn a_fast_clock_expires_no_key_early() {
-    a_key_expires_on_time(Level::NEWEST);
-}
-
-/// At the first feature level, a follower reads by its wall clock.
-#[test]
-fn a_wall_clock_that_is_ahead_expires_no_key_early() {
-    a_key_expires_on_time(Level::FIRST);
 }

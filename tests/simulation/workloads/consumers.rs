@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon::keyspace::{Read, ReadAt};
 use pontoon::protocol::resp::request::{Args, parse_array};
-use pontoon::topology::{Level, LogTime, Selection};
+use pontoon::topology::{LogTime, Selection};
 
 use super::subscribers::text;
 use crate::checkers::history::{NEVER, Reply};
@@ -137,7 +137,7 @@ impl Consumers {
 
     fn connect(&mut self, world: &mut World, client: usize) {
         let proxy = world.random.below(world.proxies.len());
-        if world.proxies[proxy].running.is_some() && world.catalog.level > Level::FIRST {
+        if world.proxies[proxy].running.is_some() {
             let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
             self.connections.insert(client, Connection { stream, ..Connection::default() });
         }

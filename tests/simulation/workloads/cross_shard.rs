@@ -52,7 +52,7 @@ pub fn script_slot() -> Slot {
     Slot::of_key(&Sha::of(SCRIPT.as_bytes()).hex())
 }
 
-/// The share of cross-shard keys in a run at feature level 1.
+/// The share of cross-shard keys in a run.
 pub fn share_per_mille(random: &mut Random) -> u64 {
     let share = [0, 300, 800][random.below(3)];
     if is_everywhere() { 800 } else { share }

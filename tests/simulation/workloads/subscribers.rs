@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use pontoon::topology::Slot;
 use pontoon::topology::gates::LOGGED_MESSAGES_FROM;
-use pontoon::topology::{Level, Slot};
 
 use crate::checkers::history::Reply;
 use crate::replies::{self, Answer};
@@ -137,7 +137,7 @@ impl Listeners {
 
     fn connect(&mut self, world: &mut World, client: usize, role: Role) {
         let proxy = world.random.below(world.proxies.len());
-        if world.proxies[proxy].running.is_none() || world.catalog.level == Level::FIRST {
+        if world.proxies[proxy].running.is_none() {
             return;
         }
         let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));

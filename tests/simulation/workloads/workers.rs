@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use pontoon::topology::Level;
-
 use crate::checkers::history::{NEVER, Operation, Outcome, Reply};
 use crate::checkers::work::{self, Source, Trust, Work};
 use crate::replies::{self, Answer};
@@ -136,7 +134,7 @@ impl Staff {
 impl Seat {
     fn connect(&mut self, world: &mut World, client: usize) {
         let proxy = world.random.below(world.proxies.len());
-        if world.proxies[proxy].running.is_some() && world.catalog.level > Level::FIRST {
+        if world.proxies[proxy].running.is_some() {
             self.stream = Some(world.open_stream(Host::Client(client), Host::Proxy(proxy)));
         }
     }

@@ -86,8 +86,6 @@ pub struct Shared {
     pub proxies: Vec<String>,
     /// How far behind reads of level `any` may be.
     staleness_max_us: u64,
-    /// Whether pipelines may have a write behind a read of its key. Proxies before 0.3.0 can swap the two.
-    writes_behind_reads: bool,
     pub stop: AtomicBool,
     pub memory: Mutex<Memory>,
     next_session: AtomicU64,
@@ -96,12 +94,11 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(proxies: Vec<String>, staleness_max: Duration, writes_behind_reads: bool) -> Self {
+    pub fn new(proxies: Vec<String>, staleness_max: Duration) -> Self {
         Self {
             began: Instant::now(),
             proxies,
             staleness_max_us: staleness_max.as_micros() as u64,
-            writes_behind_reads,
             stop: AtomicBool::new(false),
             memory: Mutex::default(),
             next_session: AtomicU64::new(1),
@@ -268,7 +265,7 @@ impl Client<'_> {
         let read = Request { key, action: Append::Read, commands: read, read: true };
         match self.random.random_range(0..10) {
             0..4 => self.perform(&[push], |m| &mut m.appends)?,
-            4..6 if self.shared.writes_behind_reads => {
+            4..6 => {
                 let later = self.value();
                 let commands: &[&[&str]] = &[&["RPUSH", &name, &later.to_string()]];
                 let later = Request { key, action: Append::Push(later), commands, read: false };
@@ -346,7 +343,7 @@ impl Client<'_> {
         let commands: &[&[&str]] = &[&["INCR", &name]];
         let increment = Request { key, action: Counter::Increment, commands, read: false };
         let read = Request { key, action: Counter::Read, commands: &[&["GET", &name]], read: true };
-        let is_mixed = self.shared.writes_behind_reads && self.random.random_bool(0.3);
+        let is_mixed = self.random.random_bool(0.3);
         let length = if is_mixed { self.random.random_range(3..8) } else { 1 };
         let pipeline: Vec<_> = [increment, read].into_iter().cycle().take(length).collect();
         self.perform(&pipeline, |m| &mut m.counters)?;

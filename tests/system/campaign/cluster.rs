@@ -21,7 +21,7 @@ pub const PROXIES: usize = 2;
 const SHARDS: [&str; 2] = ["a", "b"];
 /// The level at which nodes log: who served which slots is judged in the end.
 const LOG_LEVEL: &str = "warn,pontoon=info,pontoon::audit=debug";
-/// Links and clients are plain, as the first release requires. Earlier releases ignore the variable, but would reject the flag.
+/// Links and clients are plain. The latest release ignores the variable, but would reject the flag.
 const OPEN: (&str, &str) = ("PONTOON_OPEN", "true");
 /// A log's first segment, a second one, and some snapshots.
 const MEMORY_DISK_BYTES: usize = 160 << 20;
@@ -233,12 +233,8 @@ impl Cluster {
         self.old.is_some() && member.lives == 1
     }
 
-    pub fn has_old_nodes(&self) -> bool {
-        self.nodes.iter().any(|node| self.is_old(node))
-    }
-
     /// Restarts a node with today's program, if it still runs another release.
-    pub fn upgrade_node(&mut self, node: usize) -> Result<(), String> {
+    fn upgrade_node(&mut self, node: usize) -> Result<(), String> {
         if self.is_old(&self.nodes[node]) {
             self.kill_node(node);
             self.start_node(node)?;

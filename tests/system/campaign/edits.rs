@@ -96,10 +96,6 @@ impl Operator {
             told += &wiped;
         }
         if self.underway == Underway::Members && random.random_bool(0.3) {
-            // A node of the first release learns an address only from the catalog, which may need the wiped node to commit it.
-            if self.wiped && cluster.has_old_nodes() {
-                self.await_whole(cluster)?;
-            }
             told += &self.relocate(cluster, random)?;
         }
         // What is small is over before it is looked at.

@@ -216,9 +216,6 @@ pub fn begin(cluster: &mut Cluster, fault: Fault, number: u64, random: &mut StdR
             Undo::StartEnded(Vec::new(), traced.into_iter().collect())
         }
         Fault::DiskFullFiles => {
-            // On a full disk, 0.1.0 may delete a removed replica although it has failed to store the catalog that records the removal.
-            // No release can distinguish that from a lost snapshot.
-            cluster.upgrade_node(leader)?;
             fill(&cluster.data(leader));
             Undo::Ballast(vec![leader])
         }

@@ -46,12 +46,12 @@ fn promises_hold_under_faults() {
         (runs, seed) => (seed.unwrap_or(0)..).take(runs.unwrap_or(1) as usize).collect(),
     };
     // While there is a network to build it with.
-    let first = seeds.iter().any(|seed| Plan::of(*seed).is_upgrade).then(releases::first);
+    let old = seeds.iter().any(|seed| Plan::of(*seed).is_upgrade).then(releases::latest);
     network::enter();
     let mut all: Vec<Report> = Vec::new();
     for (i, seed) in seeds.iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        let report = run::run(&Plan::of(*seed), first.as_deref(), dir.path());
+        let report = run::run(&Plan::of(*seed), old.as_deref(), dir.path());
         println!("{}/{} {report}", i + 1, seeds.len());
         if !report.broken.is_empty() {
             keep(dir.path(), *seed);

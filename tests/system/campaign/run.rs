@@ -43,7 +43,7 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Stands while the others come and go.
     pub background: Option<Fault>,
-    /// Whether processes of the first release are replaced by today's meanwhile.
+    /// Whether processes of the latest release are replaced by today's meanwhile.
     pub is_upgrade: bool,
     settings: Settings,
 }
@@ -68,9 +68,8 @@ impl Plan {
             faults.insert(0, faults::LASTING[seed as usize % faults::LASTING.len()]);
         }
         let any = |of: fn(Fault) -> bool| faults.iter().chain(&background).any(|fault| of(*fault));
-        // The first release cannot keep data on disk.
         let disk = crate::support::has_disk();
-        let is_upgrade = seed % 4 == 1 && !disk;
+        let is_upgrade = seed % 4 == 1;
         // One node may die first: the others have what it missed.
         let keeps_spools = !faults[usize::from(faults[0].kills_one_node())..].iter().any(|fault| fault.loses_spool());
         let settings = Settings {
@@ -141,14 +140,14 @@ impl fmt::Display for Report {
     }
 }
 
-/// Carries out a plan in a directory of its own. `first`: the program of the first release.
-pub fn run(plan: &Plan, first: Option<&str>, dir: &Path) -> Report {
+/// Carries out a plan in a directory of its own. `latest` is the program of the latest release.
+pub fn run(plan: &Plan, latest: Option<&str>, dir: &Path) -> Report {
     let began = Instant::now();
     let mut report = Report { seed: plan.seed, ..Report::default() };
     report.told.extend(plan.settings.lease.then(|| "read lease".to_owned()));
     report.told.extend(plan.settings.spools.then(|| "no snapshot allowed".to_owned()));
-    let old = plan.is_upgrade.then(|| first.expect("an upgrade needs the first release"));
-    report.told.extend(old.map(|_| "from the first release".to_owned()));
+    let old = plan.is_upgrade.then(|| latest.expect("an upgrade needs the latest release"));
+    report.told.extend(old.map(|_| "from the latest release".to_owned()));
     match Cluster::start_from(old, dir, plan.settings) {
         Ok(mut cluster) => {
             if let Err(broken) = story(plan, &mut cluster, &mut report) {
@@ -174,20 +173,16 @@ impl Drop for StopAtEnd<'_> {
 
 fn story(plan: &Plan, cluster: &mut Cluster, report: &mut Report) -> Result<(), String> {
     let proxies = (0..PROXIES).map(|proxy| cluster.proxy_address(proxy)).collect();
-    let shared = Shared::new(proxies, plan.settings.staleness_max, !plan.is_upgrade);
+    let shared = Shared::new(proxies, plan.settings.staleness_max);
     let takers = Takers::new();
     let ended = std::thread::scope(|scope| {
         let _stop = StopAtEnd(&shared, &takers);
-        // The first release serves dead waiters.
-        if !plan.is_upgrade {
-            takers.start(scope, &shared.proxies);
-        }
+        takers.start(scope, &shared.proxies);
         for number in 0..CLIENTS {
             let shared = &shared;
             scope.spawn(move || run_client(shared, plan.seed, number));
         }
-        // The first release has no queues.
-        for index in (0..workers::WORKERS).filter(|_| !plan.is_upgrade) {
+        for index in 0..workers::WORKERS {
             let shared = &shared;
             scope.spawn(move || staff::run(shared, plan.seed, index));
         }

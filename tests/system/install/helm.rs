@@ -206,10 +206,6 @@ fn a_node_derives_its_limit_from_its_pod_unless_that_has_no_memory_limit() {
     assert_eq!(max_memory("nodes.resources.limits.memory=256Mi"), None);
     assert_eq!(max_memory("nodes.resources.limits=null").as_deref(), Some("1gb"));
     assert_eq!(max_memory("nodes.maxMemory=64mb").as_deref(), Some("64mb"));
-    // The values that `--reuse-values` keeps from chart 0.6.0.
-    let reused = "nodes.maxMemory=1gb,nodes.skipDrainTo=null";
-    assert_eq!(max_memory(reused).as_deref(), Some("1gb"));
-    assert_eq!(max_memory(&format!("{reused},nodes.resources.limits.memory=256Mi")), None);
 }
 
 #[test]

@@ -183,7 +183,6 @@ fn a_restore_without_a_cluster_can_only_be_kept_or_abandoned() {
     for status in [SILENT, NO_CLUSTER] {
         let hook = Hook::new(status);
         hook.write("release/node-count", "3");
-        hook.assert_refuses(&["WAS_RESTORING=true"], "cannot end the restore");
         hook.write("release/restoring", "true");
         hook.assert_refuses(&["SKIP_DRAIN=true"], "cannot end the restore");
         hook.assert_passes(&["KEEP_RESTORE=true"]);

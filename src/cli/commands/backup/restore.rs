@@ -29,7 +29,7 @@ use crate::tools::backup::{
 use crate::tools::workspace::Workspace;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::MemoryConfig;
-use crate::topology::gates::FOOTPRINTS_FROM;
+use crate::topology::history::LAST_PRICED;
 use crate::topology::{
     Catalog, ClusterId, Database, Incarnation, Level, LogTime, NodeName, ShardId, ShardsConfig, Spread,
 };
@@ -144,21 +144,21 @@ impl EmptyNodes {
         settings::check_guards(manifest.config.as_deref(), &self.config, &args.url)?;
         let memory = self.memory(manifest);
         let allows_eviction = args.allow_eviction && memory.policy.evicts();
-        let prices_level = Level(FOOTPRINTS_FROM.0 - 1);
         let may_count_prices = !allows_eviction
             && !memory.has_disk()
-            && slots.iter().all(|slot| slot.level <= prices_level)
+            && slots.iter().all(|slot| slot.level <= LAST_PRICED)
             && slots.iter().map(RestoredSlot::bytes).sum::<u64>() < slots.iter().map(RestoredSlot::footprint).sum();
         let mut plan = self.lay_out(manifest, slots.clone(), Level::NEWEST);
-        // The old cluster counted prices, so its twin could not hold it otherwise. `pontoon upgrade --finish` does the rest.
+        // The old cluster counted prices, so its twin could not hold it otherwise. It raises its feature level once it fits.
         if may_count_prices && let Some(bytes) = room::largest_above_limit(&plan.catalog, &plan.states, &self.gathered)
         {
-            plan = self.lay_out(manifest, slots, prices_level);
-            let other_way = if memory.policy.evicts() { ", or add --allow-eviction" } else { "" };
+            plan = self.lay_out(manifest, slots, LAST_PRICED);
+            let other_way =
+                if memory.policy.evicts() { ", or run `pontoon upgrade --finish --allow-eviction`" } else { "" };
             plan.warnings.push(format!(
-                "the cluster stays at feature level {prices_level}, because a node's data really takes {}, which exceeds its \
-                 limit. Configure a limit of {}{other_way}, when you run `pontoon upgrade --finish`. Until \
-                 then, other machines need the secret or a password only if the file demands it",
+                "a node's data really takes {}, which exceeds its limit, so the cluster evicts nothing and refuses writes that add \
+                 data. Configure a limit of {}{other_way}. Until you run `pontoon upgrade --finish`, other machines need \
+                 the secret or a password only if the file demands it",
                 size(bytes),
                 sufficient_limit(bytes)
             ));
@@ -183,7 +183,7 @@ impl EmptyNodes {
         catalog.level = level;
         catalog.memory.config = self.memory(manifest);
         catalog.restored_from = Some(manifest.cluster);
-        let counts_footprints = level >= FOOTPRINTS_FROM && !catalog.memory.config.has_disk();
+        let counts_footprints = level > LAST_PRICED && !catalog.memory.config.has_disk();
         let bytes_of = if counts_footprints { RestoredSlot::footprint } else { RestoredSlot::bytes };
         let old = Vec::from_iter(slots.iter().map(|slot| OldSlot { bytes: bytes_of(slot), shard: slot.shard }));
         let capacities =
@@ -385,7 +385,7 @@ pub(super) fn states(catalog: &Catalog, slots: Vec<RestoredSlot>, wall: LogTime)
     let build = |(shard, slots)| {
         let is_recovered = catalog.shard(shard).is_some_and(|it| it.seeded.is_some());
         let mut state = if is_recovered {
-            Keyspace::of_lost_slots(catalog.seed, catalog.level, slots, wall)
+            Keyspace::of_lost_slots(catalog.seed, catalog.level.served(), slots, wall)
         } else {
             Keyspace::of_slots_at(catalog.seed, catalog.level, slots, wall)
         };

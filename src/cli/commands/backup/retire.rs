@@ -27,9 +27,8 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
             None => bail!("the cluster knows no backup, so there is none to retire"),
         }
     }
-    let is_running = |backup: &BackupSummary| {
-        backup.destination.as_ref() == Some(&destination) && backup.silent_ms.is_some_and(|ms| ms < SILENT_MS)
-    };
+    let is_running =
+        |backup: &BackupSummary| backup.destination == destination && backup.silent_ms.is_some_and(|ms| ms < SILENT_MS);
     let mut polls = 0;
     while backup::all(&gathered).iter().any(is_running) {
         ensure!(polls < POLLS_MAX, "the backup in {destination} is still running: stop it first");

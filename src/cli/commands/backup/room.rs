@@ -16,7 +16,7 @@ type States = BTreeMap<ShardId, Keyspace>;
 
 pub(super) fn capacity_of(report: &NodeReport, catalog: &Catalog) -> NodeCapacity {
     let config = catalog.memory.config;
-    NodeCapacity::new(report.own_limits.unwrap_or_default().under(config, catalog.level), config)
+    NodeCapacity::new(report.own_limits.unwrap_or_default().under(config), config)
 }
 
 fn states_on<'a>(node: &'a NodeName, catalog: &'a Catalog, states: &'a States) -> impl Iterator<Item = &'a Keyspace> {

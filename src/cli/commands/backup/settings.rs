@@ -5,7 +5,7 @@ use anyhow::bail;
 
 use crate::protocol::prose::named;
 use crate::topology::config::{Risk, unconfirmed_opening};
-use crate::topology::{Level, ShardsConfig, ShardsFile};
+use crate::topology::{ShardsConfig, ShardsFile};
 
 const OPEN: &str = "the new cluster is open: clients need no password";
 
@@ -18,11 +18,11 @@ fn parsed(old: Option<&str>) -> Option<ShardsConfig> {
 
 /// Refuses a file that needs fewer credentials than the backed-up one, unless it confirms that, as an edit must.
 pub fn check_guards(old: Option<&str>, new: &ShardsConfig, url: &str) -> anyhow::Result<()> {
-    let Some(old) = parsed(old).filter(|_| !new.confirms(Risk::Open, new.version - 1, Level::NEWEST)) else {
+    let Some(old) = parsed(old).filter(|_| !new.confirms(Risk::Open, new.version - 1)) else {
         return Ok(());
     };
     let redo = format!("copy the users and [access] from `pontoon backup {url} --print-config`");
-    let line = Risk::Open.line(new.version, Level::NEWEST);
+    let line = Risk::Open.line(new.version);
     match unconfirmed_opening((&old.users, old.access), (&new.users, new.access), &redo, &line) {
         Some(reason) => bail!("shards.toml protects the data less than that of the backed-up cluster: {reason}"),
         None => Ok(()),

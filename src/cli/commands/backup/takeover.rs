@@ -65,8 +65,7 @@ fn read_position(args: &RestoreArgs) -> anyhow::Result<CutPosition> {
         anyhow!("{}: {what}: write the position that the stopped backup has printed there", path.display())
     };
     let file = read_small(&path);
-    let bytes = text_file::decode(file.bytes().map_err(wrong)?);
-    let text = String::from_utf8_lossy(&bytes);
+    let text = file.bytes().and_then(text_file::decode_text).map_err(wrong)?;
     let mut words = text.rsplit(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     words.find_map(|word| word.parse().ok()).ok_or_else(|| wrong("it has no whole position"))
 }

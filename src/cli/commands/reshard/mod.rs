@@ -28,7 +28,7 @@ use crate::storage::replacement::Replacement;
 use crate::topology::config::edit::{Edit, edited};
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk};
 use crate::topology::password::masked;
-use crate::topology::{Catalog, CatalogOutcome, Level, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, ShardsConfig};
 use args::{ReshardArgs, ReshardOptions};
 use handout::Handout;
 
@@ -109,7 +109,7 @@ async fn make(
     let version = file.version.max(accepted) + 1;
     let mut text = edited(file, gathered.catalog.as_ref(), edit, version, accepted)?;
     if options.force {
-        text = Risk::OverLimit.confirm(&text, version, accepted, level(gathered))?;
+        text = Risk::OverLimit.confirm(&text, version, accepted)?;
     }
     let wanted = ShardsConfig::parse(&text, "the edited file")?;
     let estimate = match &gathered.catalog {
@@ -180,11 +180,6 @@ async fn confirm_removals(operator: &Operator, before: &ShardsConfig, after: &Sh
 fn without_cluster(file: &ShardsConfig) -> String {
     let warnings = file.crowded_hosts(&file.first_catalog_members());
     warnings.iter().fold("there is no cluster to ask".to_owned(), |text, warning| text + "\nwarning: " + warning)
-}
-
-/// The cluster's feature level, or this release's if no cluster was asked.
-pub fn level(gathered: &Gathered) -> Level {
-    gathered.catalog.as_ref().map_or(Level::NEWEST, |catalog| catalog.level)
 }
 
 /// Returns the base version of the edit. Fails if the file is not the one that the cluster has accepted.

@@ -39,9 +39,8 @@ pub struct DashboardArgs {
     pub key: Option<PathBuf>,
 }
 
-/// `name` is the subcommand as typed, which scripts look for in the first line of output.
-pub async fn run(name: &str, args: &DashboardArgs, manual: Manual) -> anyhow::Result<()> {
-    let poller = ClusterPoller::new(name, args.files.clone())?;
+pub async fn run(args: &DashboardArgs, manual: Manual) -> anyhow::Result<()> {
+    let poller = ClusterPoller::new("dashboard", args.files.clone())?;
     let listening = listen_single(args.listen).and_then(TcpListener::from_std);
     let listener = listening.map_err(|error| {
         anyhow!("cannot listen on {}: {}; choose another address with --listen", args.listen, os_reason(&error))
@@ -62,7 +61,7 @@ pub async fn run(name: &str, args: &DashboardArgs, manual: Manual) -> anyhow::Re
         tracing::warn!(%address, "the dashboard and its key travel in plain text: put a proxy with TLS in front of it");
     }
     let local = if address.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, address.port()).into() } else { address };
-    announce(format!("{name} listens on {address}\nopen http://{local}/?key={shown}"));
+    announce(format!("dashboard listens on {address}\nopen http://{local}/?key={shown}"));
     systemd::ready();
     let site = Arc::new(Site::new(DashboardAuth::new(&key, address.port()), poller, manual));
     tokio::select! {

@@ -8,9 +8,12 @@ use crate::cli::args::ProxyArgs;
 use crate::cli::flags::threads::share;
 use crate::cli::process::logging::Log;
 use crate::cli::process::{signals, systemd};
+use crate::cluster::client::old_releases;
+use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::accepted::AcceptedFile;
 use crate::cluster::reload::config_file;
 use crate::net::scheduling::Cpus;
+use crate::net::tls::Keyring;
 use crate::proxy::tarantool::TarantoolProxy;
 use crate::proxy::{self, ProxyOptions};
 use crate::topology::{GroupsConfig, ShardsFile};
@@ -62,6 +65,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     {
         return run_tarantool(&options, config.clone(), args.drain_delay_ms).await;
     }
+    let old_cluster = await_old_cluster(options.file.clone(), options.keyring.clone());
     let proxy = proxy::start(options)?;
     crate::cli::flags::beanstalk::drain_on_signal(&proxy)?;
     let mut text = format!("proxy listens on {}\n", proxy.address());
@@ -86,6 +90,7 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
         () = signals::stop() => Ok(()),
         error = proxy.shut_out() => Err(error.into()),
         error = misfit => Err(error),
+        reason = old_cluster => anyhow::bail!("{reason}"),
         // A drain would retry requests that belong to another history or cluster.
         reason = proxy.must_exit() => anyhow::bail!("{reason}"),
     };
@@ -94,6 +99,17 @@ pub async fn run(args: ProxyArgs, log: &Log) -> anyhow::Result<()> {
     await_drain_delay(if ended.is_ok() { args.drain_delay_ms } else { 0 }).await;
     proxy.drain().await;
     ended
+}
+
+/// Returns the reason to exit with if the nodes run a release that this proxy cannot use. Otherwise it never returns.
+async fn await_old_cluster(file: ShardsFile, keyring: Keyring) -> String {
+    let operator = Operator { keyring, ..Operator::new("proxy") };
+    if let ShardsFile::Cluster(config) = &file
+        && let Err(reason) = old_releases::check_cluster(&operator, config).await
+    {
+        return reason;
+    }
+    std::future::pending().await
 }
 
 async fn run_tarantool(options: &ProxyOptions, config: GroupsConfig, drain_delay_ms: u64) -> anyhow::Result<()> {

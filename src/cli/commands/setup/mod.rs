@@ -24,7 +24,7 @@ use crate::net::tls::{CERTIFICATE_FILES, new_secret};
 use crate::protocol::prose::joined;
 use crate::storage::replacement::Replacement;
 use crate::storage::small_file::read_small;
-use crate::storage::text_file::decode;
+use crate::storage::text_file::decode_text;
 use crate::topology::address::join_host_port;
 use crate::topology::config::{REPLICAS_SAFE, SHARDS_MAX};
 use crate::topology::flag_values::{name, node_name};
@@ -179,7 +179,8 @@ fn renew(args: &SetupArgs) -> Result<()> {
     let read = |path: &Path| {
         let found = read_small(path);
         let bytes = found.bytes().map_err(|reason| anyhow!("{}: {reason}; {advice}", path.display()))?;
-        anyhow::Ok((String::from_utf8_lossy(&decode(bytes)).into_owned(), bytes.to_vec()))
+        let text = decode_text(bytes).map_err(|reason| anyhow!("{}: {reason}", path.display()))?;
+        anyhow::Ok((text, bytes.to_vec()))
     };
     let (chain, stored) = read(&chain_path)?;
     let authority = Authority::read(&read(&args.ca_key)?.0, &read(&authority_path)?.0)

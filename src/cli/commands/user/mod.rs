@@ -65,9 +65,8 @@ pub async fn run(args: &UserArgs, log: &Log) -> anyhow::Result<()> {
     let plan = UsersPlan::of(file.users(), wanted.users(), usage(&gathered));
     let changes = !args.dry_run && !plan.is_empty();
     let handout = if changes || args.print { Handout::of(args.print, &args.files.config, file.text()) } else { None };
-    let level = reshard::level(&gathered);
     if file.users().opened_by(wanted.users()).is_some() {
-        wanted = ShardsFile::parse(&Risk::Open.confirm(wanted.text(), accepted + 1, accepted, level)?, EDITED)?;
+        wanted = ShardsFile::parse(&Risk::Open.confirm(wanted.text(), accepted + 1, accepted)?, EDITED)?;
     }
     let written = changes && handout.is_none();
     if written {

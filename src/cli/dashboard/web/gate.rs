@@ -83,7 +83,7 @@ pub fn key_of(path: &Path) -> anyhow::Result<String> {
         FileRead::Missing => bail!("{file}: it is a dangling symlink"),
         FileRead::Unreadable(reason) => return Err(anyhow!("{file}: {reason}")),
     };
-    let text = String::from_utf8_lossy(&crate::storage::text_file::decode(&bytes)).into_owned();
+    let text = crate::storage::text_file::decode_text(&bytes).map_err(|reason| anyhow!("{file}: {reason}"))?;
     let key = text.trim();
     let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.~+/=".contains(&byte));
     ensure!(

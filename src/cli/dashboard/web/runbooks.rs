@@ -16,16 +16,10 @@ pub struct ManualPage {
 pub struct Manual(pub &'static [ManualPage]);
 
 impl Manual {
-    /// The page at a path, with or without `.md`. Release 0.2.0 served the manual without its folders, and those paths
-    /// work too.
+    /// The page at a path, with or without `.md`.
     pub fn find(self, path: &str) -> Option<&'static ManualPage> {
         let name = path.strip_prefix('/')?.trim_end_matches(".md");
-        let name = if name == "page" { "dashboard" } else { name };
-        let is_it = |page: &&ManualPage| {
-            page.name == name
-                || page.name.split_once('/').is_some_and(|(folder, file)| folder != "alerts" && file == name)
-        };
-        self.0.iter().find(is_it)
+        self.0.iter().find(|page| page.name == name)
     }
 }
 
@@ -118,11 +112,8 @@ mod tests {
                 assert!(page.leads_to_page(&dest_url, manual), "{name}: {dest_url}");
             }
         }
-        for (released, today) in [("/page", "/operations/dashboard"), ("/errors.md", "/reference/errors.md")] {
-            assert_eq!(find(released).map(|page| page.name), Some(find(today).expect("it is served").name));
-        }
         assert!(
-            find("/recovery.md")
+            find("/operations/recovery.md")
                 .expect("it is linked to")
                 .markup(manual)
                 .into_string()

@@ -23,7 +23,6 @@ use crate::protocol::internal::control::{Hindrance, SlotUsage};
 use crate::protocol::prose::{count_of, joined, size};
 use crate::topology::compact::CollectMap;
 use crate::topology::config::{ChangedSetting, REDO_AND_RAISE};
-use crate::topology::gates::CROSS_SHARD_FROM;
 use crate::topology::plan::{Fate, Placed, Plan, PlannedMove, PlannedNode, PlannedShard};
 use crate::topology::{Catalog, CatalogOutcome, NodeName, ShardId, ShardName, ShardsConfig};
 use access::AccessPlan;
@@ -81,9 +80,6 @@ pub struct PlanEstimate {
     stalls: Vec<Hindrance>,
     /// Warnings about databases.
     databases: Vec<String>,
-    /// Whether the cluster's feature level lacks cross-shard transactions.
-    #[serde(skip)]
-    parting_breaks: bool,
     /// The nodes that have replicas now.
     #[serde(skip)]
     holders: BTreeSet<NodeName>,
@@ -129,7 +125,6 @@ impl PlanEstimate {
             unforeseen: foreseen.as_ref().err().cloned(),
             waits: foreseen.ok(),
             stalls: stalls(&plan, gathered),
-            parting_breaks: gathered.catalog.as_ref().is_some_and(|catalog| catalog.level < CROSS_SHARD_FROM),
             holders: replicas.map(|replica| replica.node.clone()).collect(),
             users: UsersPlan::default(),
             access: None,
@@ -243,16 +238,6 @@ impl PlanEstimate {
         self.stalls.iter().for_each(|hindrance| line(format!("stalled: {hindrance}")));
         let warnings = self.memory_warnings.iter().chain(&self.databases).chain(&self.crowded_hosts);
         warnings.for_each(|warning| line(format!("warning: {warning}")));
-        for parting in plan.parting.iter().filter(|_| self.parting_breaks) {
-            let parts = parting.parts.iter().map(|(shard, slots)| format!("{slots} in {shard}"));
-            line(format!(
-                "warning: the slots of shard {} are split ({}): a request that spans several of its slots, like \
-                 MULTI or SMOVE with keys \
-                 without a common {{hash tag}}, fails with CROSSSLOT once they are apart, until `pontoon upgrade` has raised the level",
-                parting.shard,
-                joined(parts)
-            ));
-        }
         out
     }
 }
@@ -425,8 +410,6 @@ slots a -> b: 8191 with 30 keys, 30.0 KiB
 stalled: shard `a`: it has no reachable leader, so no slots can move in or out until it has one
 ";
         assert_eq!(text, expected);
-        let at_first_level = PlanEstimate { parting_breaks: true, ..estimate.clone() }.text();
-        assert!(at_first_level.contains("warning: the slots of shard a are split (8193 in a, 8191 in b)"));
         assert_eq!(estimate.refusal(), None);
     }
 

@@ -34,7 +34,6 @@ use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::topology::compact::{CollectMap, CompactSort};
 use crate::topology::config::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_ON_FORK};
-use crate::topology::gates::HEAVY_SCRIPTS_FROM;
 use crate::topology::{
     Catalog, CatalogOutcome, ClusterId, Epoch, Level, NodeName, ReplicaRecord, Revision, ShardId, ShardName,
     ShardRecord, ShardsConfig, Slot, Term,
@@ -141,7 +140,7 @@ pub struct NodeSummary {
     store: Option<StoreReport>,
     /// The release that it runs, or `None` while it is down.
     release: Option<String>,
-    /// Absent while it is down, or if it runs an older release.
+    /// Absent while it is down.
     #[serde(flatten)]
     cpu: Option<NodeCpu>,
 }
@@ -256,7 +255,7 @@ impl StatusReport {
             logins: UsersOverview::accepted(gathered),
             recovering: gathered.catalog.as_ref().is_some_and(|catalog| catalog.recovery.is_some()),
             memory: MemoryStatus::of(gathered),
-            backup: BackupStatus::of(gathered, &backups),
+            backup: BackupStatus::of(&backups),
             backups,
             refused_backups: catalog
                 .iter()
@@ -381,11 +380,8 @@ impl StatusReport {
         let scripts =
             self.shards.iter().filter_map(|it| Some(format!("scripts of shard {}: {}", it.name, it.scripts?)));
         let steps = self.script_steps;
-        let in_one_shard =
-            (self.level >= HEAVY_SCRIPTS_FROM).then(|| format!(", and {SCRIPT_STEPS_ON_FORK} in one shard"));
-        let in_one_shard = in_one_shard.unwrap_or_default();
         let steps = steps
-            .map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT}{in_one_shard})"));
+            .map(|steps| format!("script step limit: {steps} (the default is {SCRIPT_STEPS_DEFAULT}, and {SCRIPT_STEPS_ON_FORK} in one shard)"));
         let spool = |it: &ShardStatus| Some(format!("spool of shard {}: {}", it.name, it.catch_up.as_ref()?));
         let cpus = self.nodes.iter().filter_map(|node| Some(node.cpu.as_ref()?.line(&node.name)));
         let slow = cpu::slow_commands(self.shards.iter().filter_map(|shard| Some((&shard.name, shard.cpu?))));
@@ -413,7 +409,7 @@ impl StatusReport {
             self.balance.lines(),
             self.slot_balance.iter().flat_map(SlotStatus::lines).collect(),
             self.autopilot.iter().flat_map(AutopilotStatus::lines).chain(loss_lines("now", &self.losses)).collect(),
-            self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups, self.backup.as_ref())),
+            self.cluster.map_or_else(Vec::new, |_| super::backup::lines(&self.backups)),
             self.refused_backups.iter().map(|destination| super::backup::refusal_line(destination)).collect(),
             self.logins.iter().flat_map(UsersOverview::lines).collect(),
             self.progress.summary().into_iter().chain(self.remarks()).collect(),

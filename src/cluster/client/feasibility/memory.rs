@@ -12,7 +12,6 @@ use crate::protocol::internal::migration::{FREE_COPY_BYTES, filled_bytes_max};
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::{OwnLimits, lower_limit};
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::PLANNED_MOVES_FROM;
 use crate::topology::plan::runs;
 use crate::topology::{Catalog, NodeName, ShardId};
 
@@ -47,7 +46,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
     let present = |shard: ShardId| best_replica(reports, shard).map_or(0, |(_, replica)| replica.bytes);
     let [old_sizes, new_sizes] = [before, after].map(|catalog| final_sizes(catalog, present, usage));
     let limit_of = |node: &NodeName| {
-        own_limits(reports.iter().find(|report| report.node == *node), before).data_limit_bytes(before.memory.config)
+        own_limits(reports.iter().find(|report| report.node == *node)).data_limit_bytes(before.memory.config)
     };
     let shards_on = |catalog: &Catalog, node: &NodeName| {
         Vec::from_iter(catalog.data_shards().iter().filter(|it| it.replica_on(node).is_some()).map(|it| it.id))
@@ -62,7 +61,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
         shards_on(before, node).is_empty() && old_sizes == new_sizes && before.nodes.keys().any(is_predecessor)
     };
     let excess = |node: &NodeName| {
-        let own = own_limits(reports.iter().find(|report| report.node == *node), before);
+        let own = own_limits(reports.iter().find(|report| report.node == *node));
         let [old_limit, limit_bytes] = [before, after].map(|catalog| own.data_limit_bytes(catalog.memory.config));
         let [old, new] = [(before, &old_sizes), (after, &new_sizes)].map(|(catalog, sizes)| {
             let shards = catalog.data_shards().iter().filter(|shard| shard.replica_on(node).is_some());
@@ -93,7 +92,7 @@ pub fn excesses(before: &Catalog, after: &Catalog, reports: &[NodeReport], usage
 /// Describes the moves that will wait for room or evict keys, although their result fits.
 pub fn crowded_moves(after: &Catalog, reports: &[NodeReport], usage: &SlotUsages) -> Vec<String> {
     let config = after.memory.config;
-    let evicts = config.policy.evicts_all_keys() || config.policy.evicts() && after.level >= PLANNED_MOVES_FROM;
+    let evicts = config.policy.evicts() && !after.pauses_eviction();
     let effect = match evicts {
         true if config.policy.is_volatile() => "the move will evict keys, or wait if too few have an expiry",
         true => "the move will evict keys",
@@ -104,7 +103,7 @@ pub fn crowded_moves(after: &Catalog, reports: &[NodeReport], usage: &SlotUsages
     let mut lines = Vec::new();
     let mut is_any_full = false;
     for node in after.nodes.keys() {
-        let limit_bytes = own_limits(reports.iter().find(|it| it.node == *node), after).data_limit_bytes(config);
+        let limit_bytes = own_limits(reports.iter().find(|it| it.node == *node)).data_limit_bytes(config);
         if limit_bytes == 0 {
             continue;
         }
@@ -157,10 +156,6 @@ fn final_sizes(catalog: &Catalog, present: impl Fn(ShardId) -> u64, usage: &Slot
     sizes
 }
 
-/// An older release reports only the limit in effect, which is its own if it is not the cluster's.
-fn own_limits(report: Option<&NodeReport>, catalog: &Catalog) -> OwnLimits {
-    let Some(report) = report else { return OwnLimits::default() };
-    let is_own = report.memory_limit_bytes != catalog.memory.config.limit_bytes;
-    let set_bytes = if is_own { report.memory_limit_bytes } else { 0 };
-    report.own_limits.unwrap_or(OwnLimits::new(set_bytes, None))
+fn own_limits(report: Option<&NodeReport>) -> OwnLimits {
+    report.and_then(|report| report.own_limits).unwrap_or_default()
 }

@@ -107,7 +107,7 @@ impl Transition<'_> {
     pub fn judge(self, reports: &[NodeReport], usage: &SlotUsages) -> Feasibility {
         let Self { file, before, after } = self;
         let mut found = Feasibility { refusal: lost::refusal(before, after, reports), ..Feasibility::default() };
-        let is_confirmed = file.confirms(Risk::OverLimit, before.version, before.level);
+        let is_confirmed = file.confirms(Risk::OverLimit, before.version);
         for excess in memory::excesses(before, after, reports, usage) {
             if is_confirmed || excess.is_evicted {
                 found.warnings.push(excess.to_string());
@@ -116,7 +116,7 @@ impl Transition<'_> {
             let reason = format!(
                 "{excess}: add nodes, raise the limit or delete keys first. To proceed anyway, pass `--force` to \
                  `pontoon reshard`, or add the line `{}` below `version`",
-                Risk::OverLimit.line(file.version, before.level)
+                Risk::OverLimit.line(file.version)
             );
             found.hindrances.push(Hindrance { shard: ShardName::new(CATALOG_NAME), node: Some(excess.node), reason });
         }

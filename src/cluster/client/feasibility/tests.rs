@@ -103,15 +103,6 @@ fn with_disk_the_data_is_compared_with_that_and_not_with_the_memory_limit() {
 }
 
 #[test]
-fn while_older_releases_run_only_a_comment_confirms() {
-    let catalog = Catalog { level: Level(1), ..founded("", "a:1 b:2") };
-    for (head, blocked) in [("base = 1", 1), ("# confirm_over_limit = 2", 0)] {
-        let found = judge(&catalog, &file(2, head, "a:1"), &reports(&catalog, 1000), &SlotUsages::new());
-        assert_eq!(found.hindrances.len(), blocked, "{head}");
-    }
-}
-
-#[test]
 fn removing_the_limit_leaves_the_one_of_the_cgroup() {
     let catalog = founded("memory.limit = '1000b'", "a:1");
     let mut reports = reports(&catalog, 0);

@@ -25,9 +25,6 @@ use crate::topology::balance::{Placement, Unfit, Weigh};
 use crate::topology::compact::CollectMap;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
 
-/// Operators name this target in `--log-level`, so it does not follow the module's path.
-const LOG_TARGET: &str = "pontoon::cluster_view::balancer";
-
 /// How long the cluster must be stable before a transfer starts.
 pub const CALM: Duration = Duration::from_secs(2);
 /// The same while a suspect may be keeping a shard from settling. Otherwise healthy leaders would move after each of its elections.
@@ -208,7 +205,7 @@ impl Spreader {
         let shunned = Shunned::after(times, now);
         let pause = shunned.until.since(now);
         tracing::warn!(
-            target: LOG_TARGET, shard = %place.0, node = %place.1,
+             shard = %place.0, node = %place.1,
             "replica did not take over as leader: no transfers to it for {} s", pause.as_secs()
         );
         self.shunned.insert(place, shunned);

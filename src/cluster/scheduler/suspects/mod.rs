@@ -97,8 +97,7 @@ impl Suspects {
         self.get(node).map(|suspect| suspect.cause)
     }
 
-    /// Whether it is the end that a cut link is blamed on, even if it is a suspect for another cause, too many are, or an
-    /// older release runs.
+    /// Whether it is the end that a cut link is blamed on, even if it is a suspect for another cause, or too many are.
     pub fn is_cut(&self, node: &NodeName) -> bool {
         self.cut.contains(node)
     }
@@ -156,11 +155,8 @@ impl<'a> Reports<'a> {
             return None;
         }
         let mut links: BTreeMap<_, BTreeMap<_, LinkReport>> = BTreeMap::new();
-        // A node of an older release does not answer every peer, so its silence shows no cut.
-        let may_be_older = |peer: &NodeName| health.len() < reports.len() && !health.contains_key(peer);
         for (&node, &health) in &health {
-            for (peer, report) in health.links.iter().filter(|(peer, it)| it.silent_ms < CUT_MS || !may_be_older(peer))
-            {
+            for (peer, report) in &health.links {
                 for (one, other) in [(node, peer), (peer, node)] {
                     let link = links.entry(one).or_default().entry(other).or_default();
                     link.strikes = link.strikes.max(report.strikes);
@@ -179,10 +175,6 @@ impl<'a> Reports<'a> {
     fn judge(&self) -> Suspects {
         let cut = self.cut(&Suspects::default()).nodes.into_iter().map(|(node, ..)| node.clone()).collect();
         let mut suspects = Suspects { cut, ..Suspects::default() };
-        let has_older_nodes = self.health.len() < self.leaders.len();
-        if has_older_nodes {
-            return suspects;
-        }
         for cause in
             [Cause::Unreached, Cause::Cut, Cause::SlowDisk, Cause::Stalls, Cause::SlowLink, Cause::LosesProxies]
         {

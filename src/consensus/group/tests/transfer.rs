@@ -13,7 +13,7 @@ fn transferring() -> (Trio, Message) {
     trio.tick(LEASE_TICKS);
     let [snapshot] = <[Message; 1]>::try_from(offers(&mut trio)).unwrap();
     let index = LogIndex(snapshot.get_snapshot().get_metadata().index);
-    trio.of(3).begin_receiving(index, true);
+    trio.of(3).begin_receiving(index);
     (trio, snapshot)
 }
 
@@ -148,7 +148,7 @@ fn a_request_for_a_snapshot_from_a_silent_sender_does_not_stop_the_next_leader()
     trio.of(3).request_snapshot();
     trio.tick(2);
     let index = LogIndex(offers(&mut trio)[0].get_snapshot().get_metadata().index);
-    trio.of(3).begin_receiving(index, true);
+    trio.of(3).begin_receiving(index);
     trio.cut_off = Some(1);
     trio.of(3).set_sender_idle(true);
     for _ in 0..2 * ELECTION {

@@ -18,7 +18,7 @@ use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
+use crate::topology::history::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM};
 use crate::topology::{LogTime, Slot, WriteId};
 
 /// Each item takes some memory besides its bytes. For so many, that is within the smallest grant.

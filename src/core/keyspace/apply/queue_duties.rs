@@ -10,7 +10,7 @@ use crate::keyspace::{Keyspace, LockLedger, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::Wire;
 use crate::topology::LogTime;
-use crate::topology::gates::LOCKED_LEASES_PAUSE_FROM;
+use crate::topology::history::LOCKED_LEASES_PAUSE_FROM;
 
 /// The maximum number of tasks of one queue that are planned in one batch.
 const PLANNED_MAX: usize = 256;

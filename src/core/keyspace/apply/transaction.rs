@@ -28,7 +28,7 @@ use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
-use crate::topology::gates::{CRITICAL_NODES_FROM, PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
+use crate::topology::history::{CRITICAL_NODES_FROM, PARTS_KEPT_FROM, REQUEST_BOUNDS_FROM};
 use crate::topology::{Selection, Slot};
 
 pub const COMMANDS: Commands = &[("watch", Read(watch)), ("once", Write(once))];

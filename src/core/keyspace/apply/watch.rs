@@ -17,7 +17,8 @@ use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::transaction::EXPIRES_SOON;
 use crate::random::Random;
-use crate::topology::gates::{DATED_REMOVALS_FROM, EXPIRY_WARNINGS_FROM, WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
+use crate::topology::gates::{DATED_REMOVALS_FROM, EXPIRY_WARNINGS_FROM};
+use crate::topology::history::{WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
 use crate::topology::{Database, LogTime};
 
 /// Marks a digest in place of a version.

@@ -17,7 +17,7 @@ use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::resp::request::Span;
-use crate::topology::gates::DETACHING_FROM;
+use crate::topology::history::DETACHING_FROM;
 use crate::topology::{Level, Selection, WriteId};
 
 /// Identifies one of a leader's proxy connections. It is valid for one term: the next leader detaches all waiters.

@@ -49,7 +49,7 @@ use crate::protocol::internal::identity::{CancelHow, Identity};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::random::Random;
-use crate::topology::gates::CROSS_SHARD_FROM;
+use crate::topology::history::CROSS_SHARD_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
 use crate::keyspace::call::AwaitedType;

@@ -12,7 +12,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::DETACHING_FROM;
+use crate::topology::history::DETACHING_FROM;
 use crate::topology::{Database, Level, Slot, WriteId};
 
 impl Waiter {

@@ -17,7 +17,7 @@ use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::keyspace::value::{Collection, ExpireAt, Hash, RangeEditor, SortedSet, Text, Value, bloom};
 use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
-use crate::topology::gates::DOCUMENT_PATCHES_FROM;
+use crate::topology::history::DOCUMENT_PATCHES_FROM;
 use crate::topology::{Database, EvictionPolicy, Selection, Slot};
 
 /// The estimated patch size of one in-place edit, in addition to its request: the operation and its framing.

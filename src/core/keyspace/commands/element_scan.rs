@@ -10,7 +10,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, glob};
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 const COUNT_DEFAULT: u64 = 10;
 

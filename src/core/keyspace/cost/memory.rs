@@ -18,7 +18,7 @@ use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
-use crate::topology::gates::FREE_TRIMS_FROM;
+use crate::topology::history::FREE_TRIMS_FROM;
 
 /// A delivery takes several searches of a stream, and adds to its indexes.
 const STREAM_SEARCH_BYTES: u64 = 32;

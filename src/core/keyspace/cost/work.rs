@@ -17,7 +17,7 @@ use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::WORK_PRICED_FROM;
+use crate::topology::history::WORK_PRICED_FROM;
 use crate::topology::{Database, Level, SLOT_COUNT};
 
 /// `COPY` shares its value. But the copy counts as memory and is written to snapshots, so a script can add only a few GiB that way.

@@ -21,7 +21,7 @@ use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::ExpireAt;
 use crate::keyspace::{Keyspace, Store};
 use crate::protocol::internal::migration::SlotSeal;
-use crate::topology::gates::SLOT_CLOCKS_FROM;
+use crate::topology::history::SLOT_CLOCKS_FROM;
 use crate::topology::{Database, Epoch, LogTime, MoveId, Slot, SlotEpoch};
 
 /// A migration at its target.

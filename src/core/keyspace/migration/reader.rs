@@ -29,7 +29,7 @@ use crate::keyspace::{Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::SlotSeal;
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{DOCUMENT_PATCHES_FROM, FORGOTTEN_LAST_FROM};
+use crate::topology::history::DOCUMENT_PATCHES_FROM;
 use crate::topology::{Database, LogTime, SessionId, Slot, WriteId};
 
 /// The maximum number of keys, replies or sessions that one call visits.
@@ -322,9 +322,6 @@ impl ReplyCache {
                 piece::put_session(&mut writer.out, session);
             }
         }
-        if store.level() < FORGOTTEN_LAST_FROM {
-            piece::put_forgotten(&mut writer.out, self.forgotten_until());
-        }
         *place = Place::Waiters(None);
         true
     }
@@ -432,9 +429,9 @@ impl Keyspace {
                     let frozen: Vec<(Slot, &SlotData)> =
                         self.moves.frozen(export).map(|(slot, data)| (slot, &**data)).collect();
                     if reader.read_seals(&frozen, self, &mut writer) {
-                        if self.level() >= FORGOTTEN_LAST_FROM {
-                            piece::put_forgotten(&mut writer.out, self.reply_cache.forgotten_until());
-                        }
+                        // The target applies it at once, and refuses writes while its log time is behind it. Only the last piece
+                        // raises that log time.
+                        piece::put_forgotten(&mut writer.out, self.reply_cache.forgotten_until());
                         for (slot, data) in frozen.iter().filter(|(_, data)| data.holds.any()) {
                             writer.slot(*slot);
                             piece::put_holds(&mut writer.out, data.holds);

@@ -8,7 +8,7 @@ use super::read::charge;
 use crate::keyspace::call::meter::ITEM_STEPS;
 use crate::keyspace::value::json::{DEPTH_MAX, DOCUMENT_BYTES_MAX, FloatType, Number, quote};
 use crate::topology::Level;
-use crate::topology::gates::JSON_8_8_FROM;
+use crate::topology::history::JSON_8_8_FROM;
 
 const INVALID: RdbError = RdbError::Malformed("a document with invalid CBOR");
 

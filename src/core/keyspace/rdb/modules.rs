@@ -24,7 +24,7 @@ use crate::keyspace::value::bloom::{FILTER_BYTES_MAX, Growth, Layer};
 use crate::keyspace::value::json::{Budget, JsonError};
 use crate::keyspace::value::{Bloom, Collection, Json, Value};
 use crate::topology::Level;
-use crate::topology::gates::JSON_8_8_FROM;
+use crate::topology::history::JSON_8_8_FROM;
 
 /// The characters of a type's name. An ID is nine of them, of six bits each, followed by a version of ten bits.
 pub const NAME_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

@@ -11,7 +11,7 @@ use super::{EXPANDED_BYTES_MAX, NO_EXPIRY, RdbError, SCORE_HIGHEST, SCORE_LOWEST
 use crate::keyspace::call::meter::{self, BUILD_STEPS, ITEM_STEPS};
 use crate::keyspace::value::ExpireAt;
 use crate::topology::Level;
-use crate::topology::gates::{MODULE_TYPES_FROM, STREAMS_FROM};
+use crate::topology::history::{MODULE_TYPES_FROM, STREAMS_FROM};
 
 const TWICE: RdbError = RdbError::Malformed("a duplicate item");
 /// A quicklist node that holds a single element.

@@ -6,7 +6,7 @@ use crate::lua::{Lua, LuaResult, LuaTable, LuaValue, Raised};
 use crate::protocol::redis_version;
 use crate::protocol::script::Sha;
 use crate::topology::Level;
-use crate::topology::gates::{LUA_8_8_FROM, REDIS_8_FROM};
+use crate::topology::history::{LUA_8_8_FROM, REDIS_8_FROM};
 
 /// The target of the log lines that scripts write.
 pub const SCRIPT_LOG_TARGET: &str = "pontoon::keyspace::scripts::api";

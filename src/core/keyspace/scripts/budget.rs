@@ -14,7 +14,7 @@ use crate::keyspace::tier::WorkingSet;
 use crate::protocol::script::{CallHead, Sha};
 use crate::topology::Level;
 use crate::topology::config::{SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};
-use crate::topology::gates::HEAVY_SCRIPTS_FROM;
+use crate::topology::history::HEAVY_SCRIPTS_FROM;
 
 /// The steps that the scripts of a request may run for.
 #[derive(Clone, Copy, Debug)]

@@ -37,7 +37,7 @@ use crate::protocol::script::{CallHead, ScriptError, ScriptFlags, ScriptTrace, s
 use crate::protocol::work_limit::WorkLimit;
 use crate::protocol::{errors, glob, redis_version};
 use crate::random::Random;
-use crate::topology::gates::{
+use crate::topology::history::{
     ALL_KEYS_FROM, ARGUMENTS_BOUNDED_FROM, GLOB_BOUNDED_FROM, HEAVY_SCRIPTS_FROM, LUA_8_8_FROM, SCRIPT_HELP_FROM,
     SCRIPTS_FROM,
 };

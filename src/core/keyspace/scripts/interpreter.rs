@@ -19,7 +19,7 @@ use crate::protocol::excess::Excess;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, FunctionRecord, NO_FUNCTION, ScriptError};
-use crate::topology::gates::{LUA_COLLECTOR_FROM, WORK_PRICED_FROM};
+use crate::topology::history::{LUA_COLLECTOR_FROM, WORK_PRICED_FROM};
 
 thread_local! {
     /// By dialect.

@@ -62,7 +62,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptError, ScriptFlags, Sha, write_elsewhere};
 use crate::reclaim::Reclaim;
-use crate::topology::gates::WORK_PRICED_FROM;
+use crate::topology::history::WORK_PRICED_FROM;
 use crate::topology::{Database, Level, Slot};
 
 /// Drops the interpreters of this thread, one of which a command's panic may have left in the middle of a run.

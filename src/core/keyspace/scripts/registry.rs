@@ -24,7 +24,7 @@ use crate::protocol::script::{
 };
 use crate::protocol::{errors, glob};
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::{REGISTRY_LIMITS_FROM, SHARING_FROM};
+use crate::topology::history::{REGISTRY_LIMITS_FROM, SHARING_FROM};
 use crate::topology::{Database, Level};
 
 /// A hash from SHA to source.

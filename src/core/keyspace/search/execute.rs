@@ -130,16 +130,16 @@ impl Keyspace {
         };
         let plan = || {
             charge(query_bytes(args) * QUERY_BYTE_STEPS)?;
-            Plan::of_command(args.name(), &Vec::from_iter(args.from(2).take(args.len() - 3)), definition, task.level())
+            Plan::of_command(args.name(), &Vec::from_iter(args.from(2).take(args.len() - 3)), definition)
         };
         match task {
-            Task::Statistics | Task::StatisticsAt { .. } => {
+            Task::Statistics { .. } => {
                 let plan = plan()?;
                 within(plan.steps_max, || {
                     statistics(view, &plan.query, self.postings_max(), allowance).map(|it| it.put(out))
                 })
             }
-            Task::Results { statistics } | Task::ResultsAt { statistics, .. } => {
+            Task::Results { statistics, .. } => {
                 let plan = &plan()?;
                 let statistics = Statistics::decoded(statistics);
                 let statistics = statistics.as_ref();
@@ -150,7 +150,7 @@ impl Keyspace {
                 within(plan.steps_max, || search.put_part(allowance, out))
             }
             Task::Tags { field } => put_tags(view, field as usize, allowance, out),
-            Task::Counts | Task::Health => self.put_counts(view, index, task == Task::Health, allowance, out),
+            Task::Health => self.put_counts(view, index, allowance, out),
             Task::Keys => unreachable!("it needs no view"),
         }
     }

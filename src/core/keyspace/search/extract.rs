@@ -14,7 +14,7 @@ use crate::protocol::search::{
     Allowance, Definition, Field, FieldFlag, FieldType, SearchResult, VectorOptions, errors,
 };
 use crate::protocol::wire::put_varint;
-use crate::topology::gates::SEARCH_FROM;
+use crate::topology::history::SEARCH_FROM;
 
 /// The cost of finding a field in a document.
 pub const FIELD_STEPS: usize = 8;

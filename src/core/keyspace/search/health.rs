@@ -15,7 +15,6 @@ impl Keyspace {
         &self,
         view: &View<'_>,
         index: Option<&Index>,
-        with_health: bool,
         allowance: &mut Allowance,
         out: &mut Vec<u8>,
     ) -> SearchResult {
@@ -29,7 +28,7 @@ impl Keyspace {
             }
             Ok(())
         })?;
-        let has_backlog = with_health && index.is_some_and(|index| index.has_backlog(self));
+        let has_backlog = index.is_some_and(|index| index.has_backlog(self));
         let lacks_room = index.is_some_and(Index::lacks_room);
         let backlog_keys = if has_backlog || lacks_room { view.stale_key_count() as u64 } else { 0 };
         let stale_slots = view.stale_slot_count() as u64;
@@ -38,11 +37,9 @@ impl Keyspace {
         let bytes = view.trees.bytes() * view.covered.len() as u64 / self.owned().len().max(1) as u64;
         IndexCounts { documents: totals.documents, rejected: totals.rejected, bytes, stale_slots, is_indexing }
             .put(out);
-        if with_health {
-            let reason = rejected.map(|document| self.rejection_of(document, view, allowance)).transpose()?.flatten();
-            let rejection = rejected.map(|document| document.key).zip(reason.as_ref().map(String::as_bytes));
-            IndexHealth { backlog_keys, rejection }.put(out);
-        }
+        let reason = rejected.map(|document| self.rejection_of(document, view, allowance)).transpose()?.flatten();
+        let rejection = rejected.map(|document| document.key).zip(reason.as_ref().map(String::as_bytes));
+        IndexHealth { backlog_keys, rejection }.put(out);
         Ok(())
     }
 

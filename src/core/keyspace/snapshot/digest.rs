@@ -12,7 +12,7 @@ use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::{StreamPlace, Value};
 use crate::protocol::reports::verification::{KeyDigest, SlotDigest, SlotKeys, StateDigest};
-use crate::topology::gates::CEILINGS_FROM;
+use crate::topology::history::CEILINGS_FROM;
 use crate::topology::{Database, LogIndex, Slot};
 
 /// Values are read in pieces of this size.

@@ -26,7 +26,7 @@ use crate::keyspace::tier::Commit;
 use crate::keyspace::tier::ingest::Ingest;
 use crate::keyspace::txn::LedgerLoader;
 use crate::keyspace::value::ExpireAt;
-use crate::topology::gates::CEILINGS_FROM;
+use crate::topology::history::CEILINGS_FROM;
 use crate::topology::{Database, Level, Slot};
 
 /// Builds a keyspace from the bytes of a snapshot, which must arrive in order but may be split anywhere.

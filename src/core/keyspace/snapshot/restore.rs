@@ -230,7 +230,7 @@ impl Keyspace {
 
     /// Like `of_slots`, for a shard that takes over from a lost one. Proxies may still retry writes that the lost shard has executed, so
     /// it refuses all that were first sent before now, by the lost shard's clock (docs/internals/recovery.md, L8). It gets
-    /// the feature `level` of its cluster, whose nodes may run an earlier release.
+    /// the feature `level` of its cluster, whose nodes may run the previous release.
     pub fn of_lost_slots(seed: u64, level: Level, slots: Vec<(RestoredSlot, Epoch)>, wall: LogTime) -> Self {
         let ahead_ms = slots.iter().map(|(slot, _)| slot.distance_ms.saturating_neg()).fold(0, i64::max);
         let mut keyspace = Self::of_slots_ahead(seed, level, slots, wall, ahead_ms);

@@ -18,7 +18,7 @@ use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::table::Table;
 use crate::protocol::wire::Wire;
-use crate::topology::gates::CEILINGS_FROM;
+use crate::topology::history::CEILINGS_FROM;
 use crate::topology::{Database, SLOT_COUNT, Slot};
 
 /// How many records are brought into the CPU cache together.

@@ -5,7 +5,7 @@
 
 use crate::protocol::wire::{Wire, wire_struct};
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::gates::{GRANTS_FROM, OFFERS_FROM, SCARCITY_FROM};
+use crate::topology::history::{GRANTS_FROM, OFFERS_FROM, SCARCITY_FROM};
 use crate::topology::{Level, WriteId};
 
 /// The payload of [`Entry::Ceiling`](crate::keyspace::Entry::Ceiling). Its first three numbers refer to [`Usage::bytes`](super::totals::Usage).

@@ -15,7 +15,7 @@ use super::record::Record;
 use super::slot_data::SlotData;
 use crate::keyspace::value::Value;
 use crate::topology::Level;
-use crate::topology::gates::FOOTPRINTS_FROM;
+use crate::topology::history::FOOTPRINTS_FROM;
 
 /// What a replica's node tells its state. It is not replicated.
 #[derive(Clone, Debug, Default)]

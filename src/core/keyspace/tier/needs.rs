@@ -26,7 +26,7 @@ use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::REQUEST_BOUNDS_FROM;
+use crate::topology::history::REQUEST_BOUNDS_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot};
 
 /// Up to this much of [`Needs::value_bytes`] may come from keys that are named more than once.

@@ -73,7 +73,7 @@ fn coordinate(keyspace: &mut Keyspace, owner: Owner, body: Vec<u8>, is_transacti
     };
     let (body, selection, slots) = (body.into(), Selection::DEFAULT, vec![Slot::of_key(b"a")]);
     let start = ExecutionStart { body, is_transaction, selection, resp3: false, slots, seed: 7, date_us: 0 };
-    let mut execution = Execution::new(vec![start], Level::NEWEST, &owner);
+    let mut execution = Execution::new(vec![start], &owner);
     let (mut scratch, mut trials, mut patience) = (ScratchKeyspace::default(), Vec::new(), Duration::ZERO);
     for rounds in 0..1000 {
         let replies = execution.run(keyspace, &owner);

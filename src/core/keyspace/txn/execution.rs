@@ -25,7 +25,7 @@ use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
 use crate::reclaim::Reclaim;
 use crate::topology::catalog::SlotOwners;
-use crate::topology::{Level, Selection, ShardId, Slot};
+use crate::topology::{Selection, ShardId, Slot};
 
 /// The rest of a group is deferred once its finished members have used this much, so that they commit soon and in small entries.
 const GROUP_STEPS_MAX: u64 = 4_000_000;
@@ -81,13 +81,12 @@ pub struct Execution {
 }
 
 impl Execution {
-    /// Creates one part for each shard that owns any of the initial slots. `owner` maps a slot to its shard. `level` is the coordinator's
-    /// feature level: below `PREDICTION_FROM`, a group has one member.
-    pub fn new(members: Vec<ExecutionStart>, level: Level, owner: &dyn Fn(Slot) -> ShardId) -> Self {
+    /// Creates one part for each shard that owns any of the initial slots. `owner` maps a slot to its shard.
+    pub fn new(members: Vec<ExecutionStart>, owner: &dyn Fn(Slot) -> ShardId) -> Self {
         let declared = members.iter().flat_map(|start| start.slots.iter().copied());
         let watched = members.iter().filter_map(ExecutionStart::transaction).flat_map(|sent| sent.watched());
         let slots = declared.chain(watched.map(|(database, key, _)| database.slot(key)));
-        let mut parts = Parts::new(members.first().map_or(0, |start| start.seed), level, slots, owner);
+        let mut parts = Parts::new(members.first().map_or(0, |start| start.seed), slots, owner);
         let members = members.into_iter().map(|start| Member::new(start, &mut parts)).collect();
         parts.settle();
         Self {
@@ -159,9 +158,7 @@ impl Execution {
 
     /// Drops its predictions if they take more than this. That costs only round trips.
     pub fn reclaim(&mut self, bytes_max: usize) {
-        if let Some(predictions) = self.parts.predictions() {
-            predictions.keep_within(bytes_max);
-        }
+        self.parts.predictions().keep_within(bytes_max);
     }
 
     /// The write set of a part. It is final once there are replies.

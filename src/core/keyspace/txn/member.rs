@@ -27,7 +27,6 @@ use crate::protocol::resp::reply_scan::{bulk, is_null};
 use crate::protocol::resp::request::{Args, Span, parse_array, request_of, write_array};
 use crate::protocol::script::{CallHead, KeysRead, NO_SCRIPT, ScriptFlags, Sha, Shortage};
 use crate::random::Random;
-use crate::topology::gates::{ALL_KEYS_FROM, CROSS_SHARD_FROM, ONCE_FROM};
 use crate::topology::{LogTime, Selection, ShardId, Slot};
 
 /// The step budget of all scripts of a request: one or two seconds. Without prediction, their restarts count too.
@@ -128,7 +127,7 @@ impl Member {
     pub fn new(start: ExecutionStart, parts: &mut Parts) -> Self {
         let next = start.transaction().map_or(0, |sent| start.body.len() - sent.requests().len());
         let selection = start.selection;
-        let is_once = parts.level >= ONCE_FROM && start.once(&mut Vec::new()).is_some();
+        let is_once = start.once(&mut Vec::new()).is_some();
         let mut member = Self {
             start,
             is_once,
@@ -333,11 +332,8 @@ impl Member {
         failpoint::pass_command(Site::Run, args);
         let mut reply = Vec::new();
         // By the time its locks are applied, the shard has reached that feature level.
-        match resolve_at(args, run.keyspace.level().max(CROSS_SHARD_FROM)) {
+        match resolve_at(args, run.keyspace.level().served()) {
             Err(error) => error.write(args, &mut reply),
-            Ok(spec) if spec.is_beyond_locks(at.selection.database) && run.parts.level < ALL_KEYS_FROM => {
-                return Err(Interruption::Error(errors::every_shard_in_multi(spec.name)));
-            }
             Ok(spec) if spec.id == CommandId::Once => ReplyWriter::new(&mut reply, false).ok(),
             Ok(spec) if spec.route == Route::Script && !spec.keys.is_empty() => {
                 self.run_script(args, at, run, &mut reply)?;
@@ -367,7 +363,7 @@ impl Member {
         call.parts.growth = if spec.flags.has(Flag::DenyOom) { Growth::Certain } else { otherwise };
         call.parts.guesses = self.is_once;
         match call.carry_out(owner) {
-            Err(Halt::Waits) if call.parts.predicts() && (self.start.is_transaction || !call.parts.is_certain()) => {
+            Err(Halt::Waits) if self.start.is_transaction || !call.parts.is_certain() => {
                 call.parts.back_to(position);
                 call.parts.guesses = true;
                 call.carry_out(owner)
@@ -421,9 +417,6 @@ impl Member {
         run.parts.set_script(None);
         let (halt, keys_read) = (calls.halt, keyspace.scripts.take_keys_read());
         run.steps += keyspace.script_counts().steps - counts.steps;
-        if !run.parts.predicts() {
-            self.settled.steps_left = at.steps_left;
-        }
         if run.parts.is_certain() {
             ran.iter().for_each(|()| self.keys_read.merge(&keys_read));
         } else {

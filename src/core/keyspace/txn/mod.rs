@@ -63,7 +63,7 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TRAVEL_BYTES_MAX, TxnStep};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::DETACHING_FROM;
+use crate::topology::history::DETACHING_FROM;
 use crate::topology::{LogTime, ShardId, Slot};
 
 /// A lock on the slots that one transaction attempt uses in this shard.

@@ -211,7 +211,7 @@ impl AttemptPart {
     }
 
     /// Issues the current run's next operation.
-    pub(super) fn issue(&mut self, encoded: &[u8], purpose: Purpose, predictor: Option<&mut Predictor>) -> &mut Issued {
+    pub(super) fn issue(&mut self, encoded: &[u8], purpose: Purpose, predictor: &mut Predictor) -> &mut Issued {
         let index = self.used;
         if index < self.issued.len() && (self.issued[index].purpose != purpose || self.encoded(index) != encoded) {
             self.drop_unused(predictor);
@@ -243,7 +243,7 @@ impl AttemptPart {
     }
 
     /// Drops the operations that the current run has not issued. Their answers remain useful as guesses.
-    fn drop_unused(&mut self, mut predictor: Option<&mut Predictor>) {
+    fn drop_unused(&mut self, predictor: &mut Predictor) {
         for index in self.used..self.prepared {
             let answer = self.answer(index).unwrap_or_default();
             // After a refusal, the participant refuses everything.
@@ -256,7 +256,7 @@ impl AttemptPart {
                         | OperationAnswer::Failed
                 )
             );
-            if let Some(predictor) = predictor.as_deref_mut().filter(|_| !is_refusal) {
+            if !is_refusal {
                 predictor.remember(self.issued[index].traits, answer);
             }
             self.must_reset |= is_refusal || self.is_work(index);
@@ -309,21 +309,21 @@ impl AttemptPart {
     }
 
     /// Takes the answers to a prefix of [`untried`](Self::untried). `own` is the index of this part.
-    pub(super) fn take_answers(&mut self, own: usize, mut rest: &[u8], mut predictor: Option<&mut Predictor>) {
+    pub(super) fn take_answers(&mut self, own: usize, mut rest: &[u8], predictor: &mut Predictor) {
         let before = self.prepared;
         self.answers.reserve(rest.len());
         while let Some(&(end, awaited)) = self.awaited.front() {
             let report = take_if_present::<PrepareReport<'_>>(&mut rest);
             let start = rest;
             if let Some(PrepareReport::Collected { values, next }) = report {
-                predictor.iter_mut().for_each(|predictor| predictor.copies.take_collected(own, values, next));
+                predictor.copies.take_collected(own, values, next);
             } else {
                 let Some(answer) = OperationAnswer::take(&mut rest) else { break };
-                match (awaited, Directive::decoded(&self.outbox[self.sent..end]), predictor.as_deref_mut()) {
-                    (Awaited::Operation, _, predictor) => {
+                match (awaited, Directive::decoded(&self.outbox[self.sent..end])) {
+                    (Awaited::Operation, _) => {
                         self.store_answer(&start[..start.len() - rest.len()], report, predictor);
                     }
-                    (Awaited::Values, Some(Directive::Fetch { database, key, .. }), Some(predictor)) => {
+                    (Awaited::Values, Some(Directive::Fetch { database, key, .. })) => {
                         predictor.copies.take_fetched(database, key, answer);
                     }
                     _ => {}
@@ -339,14 +339,14 @@ impl AttemptPart {
         }
     }
 
-    fn store_answer(&mut self, answer: &[u8], report: Option<PrepareReport<'_>>, predictor: Option<&mut Predictor>) {
+    fn store_answer(&mut self, answer: &[u8], report: Option<PrepareReport<'_>>, predictor: &mut Predictor) {
         let issued = &mut self.issued[self.prepared];
         issued.answer_start = self.answers.len();
         if let Some(PrepareReport::Cost { steps }) = report {
             issued.steps = steps.max(OPERATION_STEPS_MIN);
             self.round_steps += u64::from(steps);
         }
-        predictor.into_iter().for_each(|predictor| predictor.learn(issued.traits, answer));
+        predictor.learn(issued.traits, answer);
         self.answers.extend_from_slice(answer);
         (self.prepared, self.must_reset) = (self.prepared + 1, false);
     }

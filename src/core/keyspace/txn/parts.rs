@@ -21,8 +21,7 @@ use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::random::Random;
 use crate::reclaim::Reclaim;
-use crate::topology::gates::PREDICTION_FROM;
-use crate::topology::{Level, SLOT_COUNT, ShardId, Slot};
+use crate::topology::{SLOT_COUNT, ShardId, Slot};
 
 /// An attempt that discovers more slots than this locks whole shards, so that further keys need no locks.
 const DISCOVERED_SLOTS_MAX: usize = 1024;
@@ -67,8 +66,6 @@ pub(super) enum Halt {
 #[derive(Debug)]
 pub(super) struct Parts {
     pub all: Vec<AttemptPart>,
-    /// The coordinator's feature level when the attempt began.
-    pub level: Level,
     /// That of the writes that are queued from now on.
     pub growth: Growth,
     /// Whether operations queued from now on get a guess in place of a missing answer.
@@ -105,7 +102,7 @@ pub(super) struct Parts {
     /// The size of operations that the coordinator has memory for.
     bytes_max: usize,
     seed: u64,
-    predictor: Option<Box<Predictor>>,
+    predictor: Box<Predictor>,
     value_guesses: ValueGuesses,
     /// The streak after each `SCAN` of the current run, with the position of its first operation.
     scans: Vec<(usize, ScanStreak)>,
@@ -116,10 +113,9 @@ pub(super) struct Parts {
 
 impl Parts {
     /// Creates one part for each shard that owns any of the slots.
-    pub fn new(seed: u64, level: Level, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> Self {
+    pub fn new(seed: u64, slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> Self {
         let mut parts = Self {
             all: Vec::new(),
-            level,
             growth: Growth::None,
             guesses: false,
             steps_max: None,
@@ -142,7 +138,7 @@ impl Parts {
             work_bytes: 0,
             bytes_max: usize::MAX,
             seed,
-            predictor: (level >= PREDICTION_FROM).then(|| Box::new(Predictor::new(seed))),
+            predictor: Box::new(Predictor::new(seed)),
             value_guesses: ValueGuesses::default(),
             scans: Vec::new(),
             encoded: Vec::new(),
@@ -156,17 +152,11 @@ impl Parts {
     /// A copy that knows only the shards and slots of the parts.
     pub fn outline(&self) -> Self {
         let all = self.all.iter().map(AttemptPart::outline).collect();
-        Self { all, ..Self::new(self.seed, Level::FIRST, std::iter::empty(), &|_| ShardId::CATALOG) }
+        Self { all, ..Self::new(self.seed, std::iter::empty(), &|_| ShardId::CATALOG) }
     }
 
     pub fn draw_on(&mut self, experience: &Experience) {
-        if let Some(predictor) = &mut self.predictor {
-            predictor.experience = Some(experience.clone());
-        }
-    }
-
-    pub const fn predicts(&self) -> bool {
-        self.predictor.is_some()
+        self.predictor.experience = Some(experience.clone());
     }
 
     /// Ensures that each slot belongs to a part. The slots that a run discovers get one new part per shard. Returns the part that has
@@ -220,7 +210,7 @@ impl Parts {
     /// Whether the run may go on with a command on these slots. Guesses that neither an answer nor experience supports lock nothing,
     /// since all coordinators would guess the same keys.
     pub fn may_use(&self, mut slots: impl Iterator<Item = Slot>, owner: &dyn Fn(Slot) -> ShardId) -> bool {
-        let is_supported = self.has_run || self.predictor.as_ref().is_some_and(|it| it.is_supported());
+        let is_supported = self.has_run || self.predictor.is_supported();
         let may_lock = |slot| is_supported && (self.avoided.is_empty() || !self.avoided.contains(&owner(slot)));
         self.is_certain.get()
             || self.trail.len() - self.settled < SPECULATIVE_MAX
@@ -260,37 +250,29 @@ impl Parts {
             return Err(Halt::Waits);
         }
         let asked = Asked { part, index: self.all[part].next_index(), position: self.trail.len() };
-        let mut noted = None;
         self.encoded.clear();
-        if let Some(predictor) = &mut self.predictor {
-            reseeded(operation, 0).put(&mut self.encoded);
-            let subject = Subject::of(operation, parsed, &mut self.spans);
-            let traits = predictor.note(asked, &subject, &self.encoded, purpose != Purpose::Answer);
-            operation = reseeded(operation, traits.seed());
-            operation.put_seed(&mut self.encoded);
-            noted = Some((subject, traits));
-        } else {
-            operation.put(&mut self.encoded);
-        }
-        let issued = self.all[part].issue(&self.encoded, purpose, self.predictor.as_deref_mut());
+        reseeded(operation, 0).put(&mut self.encoded);
+        let subject = Subject::of(operation, parsed, &mut self.spans);
+        let mut traits = self.predictor.note(asked, &subject, &self.encoded, purpose != Purpose::Answer);
+        operation = reseeded(operation, traits.seed());
+        operation.put_seed(&mut self.encoded);
+        let issued = self.all[part].issue(&self.encoded, purpose, &mut self.predictor);
         issued.growth = if purpose == Purpose::Answer { Growth::None } else { self.growth };
         // A write whose answer nobody reads must not be cut short, since it would be committed in full.
-        issued.steps_max = self.steps_max.filter(|_| self.predictor.is_some() && purpose != Purpose::Work);
+        issued.steps_max = self.steps_max.filter(|_| purpose != Purpose::Work);
         let (is_seen, mut guess) = (issued.is_seen, None);
-        if let Some((predictor, (subject, mut traits))) = self.predictor.as_mut().zip(noted) {
-            let (answer, start, mut steps) = (self.all[part].answer(asked.index), self.guessed.len(), None);
-            let is_answered = answer.is_some();
-            match answer {
-                Some(answer) if !is_seen => predictor.credit_answer(answer),
-                None if self.guesses && purpose != Purpose::Work => {
-                    steps = predictor.guess(operation, &subject, &mut traits, &self.all, &mut self.guessed);
-                    guess = steps.map(|_| start);
-                }
-                _ => {}
+        let (answer, start, mut steps) = (self.all[part].answer(asked.index), self.guessed.len(), None);
+        let is_answered = answer.is_some();
+        match answer {
+            Some(answer) if !is_seen => self.predictor.credit_answer(answer),
+            None if self.guesses && purpose != Purpose::Work => {
+                steps = self.predictor.guess(operation, &subject, &mut traits, &self.all, &mut self.guessed);
+                guess = steps.map(|_| start);
             }
-            let issued = &mut self.all[part].issued[asked.index];
-            (issued.traits, issued.is_seen, issued.steps) = (traits, is_answered, issued.steps.max(steps.unwrap_or(0)));
+            _ => {}
         }
+        let issued = &mut self.all[part].issued[asked.index];
+        (issued.traits, issued.is_seen, issued.steps) = (traits, is_answered, issued.steps.max(steps.unwrap_or(0)));
         self.trail.push((asked, guess));
         self.bytes += self.encoded.len();
         self.work_bytes += if purpose == Purpose::Answer { 0 } else { self.encoded.len() };
@@ -375,7 +357,7 @@ impl Parts {
     /// What a script pays for the operations from this position on.
     pub fn steps_since(&self, position: usize) -> u64 {
         let steps = |(asked, _): &(Asked, _)| u64::from(self.all[asked.part].issued[asked.index].steps);
-        if self.predicts() { self.trail[position..].iter().map(steps).sum() } else { 0 }
+        self.trail[position..].iter().map(steps).sum()
     }
 
     /// The shortage of a shard to which the operations from this position on add data.
@@ -426,7 +408,7 @@ impl Parts {
         }
         self.scans.truncate(self.scans.partition_point(|(at, _)| *at < position));
         self.settled = self.settled.min(position);
-        self.predictor.iter_mut().for_each(|predictor| predictor.back_to(position));
+        self.predictor.back_to(position);
     }
 
     /// Begins a run after the settled operations. `request_bytes` is the size of the requests that it executes.
@@ -441,15 +423,13 @@ impl Parts {
         self.sees_hold = keyspace.has_holds();
         self.bytes_max = keyspace.ceiling().work.traveling_bytes();
         self.all.iter_mut().for_each(AttemptPart::begin_round);
-        if let Some(predictor) = &mut self.predictor {
-            predictor.begin_run(keyspace, self.settled, request_bytes);
-        }
+        self.predictor.begin_run(keyspace, self.settled, request_bytes);
     }
 
     /// Ends a run. Unless it was the last, queues the next batch for each part.
     pub fn end_run(&mut self, is_last: bool, owner: &dyn Fn(Slot) -> ShardId) {
         let settled = self.settled;
-        self.predictor.iter_mut().for_each(|predictor| predictor.end_run(settled));
+        self.predictor.end_run(settled);
         if is_last {
             return;
         }
@@ -457,13 +437,10 @@ impl Parts {
         let kept = self.trail[settled..].iter().find_map(|(_, guess)| *guess);
         self.guessed.truncate(kept.unwrap_or(self.guessed.len()));
         self.trail[settled..].iter_mut().for_each(|(_, guess)| *guess = None);
-        if let Some(mut predictor) = self.predictor.take() {
-            if predictor.copies.is_collecting() || self.of_slot.len() > self.declared_slots + DISCOVERED_SLOTS_MAX {
-                self.cover_ahead(owner);
-            }
-            predictor.copies.request(&mut self.all, &self.of_slot, self.bytes_max);
-            self.predictor = Some(predictor);
+        if self.predictor.copies.is_collecting() || self.of_slot.len() > self.declared_slots + DISCOVERED_SLOTS_MAX {
+            self.cover_ahead(owner);
         }
+        self.predictor.copies.request(&mut self.all, &self.of_slot, self.bytes_max);
         self.all.iter_mut().for_each(AttemptPart::request_answers);
         self.first_open = self.all.len();
         self.has_run = true;
@@ -472,18 +449,16 @@ impl Parts {
     /// Sets the step limit of the script that begins, or notes with `None` that it has ended.
     pub fn set_script(&mut self, steps_max: Option<u64>) {
         self.steps_max = steps_max.and_then(|steps| u32::try_from(steps).ok());
-        if let Some(predictor) = &mut self.predictor {
-            predictor.set_in_script(steps_max.is_some());
-        }
+        self.predictor.set_in_script(steps_max.is_some());
     }
 
-    pub fn predictions(&mut self) -> Option<&mut impl Reclaim> {
-        self.predictor.as_deref_mut()
+    pub fn predictions(&mut self) -> &mut impl Reclaim {
+        &mut *self.predictor
     }
 
     pub fn take_answers(&mut self, part: usize, shortage: Option<Shortage>, answers: &[u8]) {
         let of = &mut self.all[part];
         (of.is_locked, of.shortage) = (true, shortage);
-        of.take_answers(part, answers, self.predictor.as_deref_mut());
+        of.take_answers(part, answers, &mut self.predictor);
     }
 }

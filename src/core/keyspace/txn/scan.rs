@@ -31,7 +31,7 @@ const EXACT_PAGES: u32 = 8;
 const GROWN_COUNT_MAX: u64 = 1000;
 
 /// Recognizes a script that scans page after page. Each page costs it a round trip while all shards are locked, so the pages grow.
-/// The coordinator follows it across shards. Participants do so too, for coordinators of earlier releases.
+/// The coordinator follows it across shards. A participant follows the scans that it answers alone.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScanStreak {
     next: u64,
@@ -62,7 +62,7 @@ fn rewritten(args: Args<'_>, cursor: u64, count: u64) -> Vec<u8> {
 
 impl TxnCall<'_> {
     pub(super) fn scan(&mut self) -> Result<PendingReply, Halt> {
-        let (cursor, options) = match parse(self.args, self.parts.level) {
+        let (cursor, options) = match parse(self.args, Level::OLDEST) {
             Ok(parsed) => parsed,
             Err(error) => return Ok(PendingReply::error(&error)),
         };

@@ -30,7 +30,7 @@ use crate::protocol::internal::txn::{
 };
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
-use crate::topology::gates::{PANIC_ERRORS_FROM, PREDICTION_FROM, REQUEST_BOUNDS_FROM};
+use crate::topology::history::REQUEST_BOUNDS_FROM;
 use crate::topology::{Database, Slot};
 
 /// A participant answers once it has done this much work (20 ms at worst) or has this many bytes of answers. The coordinator then resends
@@ -195,7 +195,7 @@ impl ScratchKeyspace {
     /// Returns the remaining operations if it has stopped before a slow one.
     fn go_on<'a>(
         &mut self,
-        Progress { count, steps, is_paced }: &mut Progress,
+        Progress { count, steps }: &mut Progress,
         state: &Keyspace,
         trial: &mut Prepared,
         (mut rest, slow_steps): (&'a [u8], Option<u64>),
@@ -204,25 +204,21 @@ impl ScratchKeyspace {
         let scratch = &mut **self.0.get_or_insert_with(|| Box::new(Keyspace::new(state.seed())));
         let may_block = slow_steps.is_none();
         trial.occupy(scratch, state, may_block);
-        *is_paced |= state.level() >= PREDICTION_FROM;
         let (mut answer, mut spans, mut slow) = (Vec::new(), Vec::new(), None);
-        while !*is_paced || *steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
+        while *steps < PIECE_STEPS && answers.len() < PIECE_BYTES {
             let from = rest;
             let directive = take_if_present::<Directive<'_>>(&mut rest);
-            // The coordinator may have reached the feature level before this shard.
-            *is_paced |= directive.is_some();
             let steps_max = if let Some(Directive::Meter { steps_max }) = directive { Some(steps_max) } else { None };
             if let Some(directive) = directive.filter(|_| steps_max.is_none()) {
                 *steps += trial.follow(directive, state, scratch, answers);
             } else if let Some(operation) = Operation::take(&mut rest) {
                 // A buffer of its own, so that the size limit does not depend on the other answers of the piece.
                 answer.clear();
-                let out = if *is_paced { &mut answer } else { &mut *answers };
-                let start = out.len();
+                let out = &mut answer;
                 let limits = (steps_max, slow_steps);
                 let prepared = contained(|| trial.prepare_unless_slow(operation, limits, scratch, &mut spans, out));
                 let Some(cost) = prepared.unwrap_or_else(|panic| {
-                    out.truncate(start);
+                    out.clear();
                     trial.fail(&panic, operation, (scratch, may_block), state).put(out);
                     Some(0)
                 }) else {
@@ -253,7 +249,6 @@ impl ScratchKeyspace {
 struct Progress {
     count: u32,
     steps: u64,
-    is_paced: bool,
 }
 
 /// The rest of a message's operations, from a slow one on, with all that is needed to prepare them on another thread.
@@ -377,8 +372,7 @@ impl Prepared {
         drop(contained(|| drop(damaged)));
         self.occupy(scratch, state, may_block);
         self.follow(Directive::Reset, state, scratch, &mut Vec::new());
-        let answer = if state.level() >= PANIC_ERRORS_FROM { OperationAnswer::Failed } else { OperationAnswer::NoRoom };
-        *self.refusal.insert(answer)
+        *self.refusal.insert(OperationAnswer::Failed)
     }
 
     /// Whether an operation can be answered: its keys are in memory, or it is refused. Blocks only if `scratch` may.

@@ -17,6 +17,7 @@ use crate::protocol::internal::txn::{Operation, TRAVEL_BYTES_MAX};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, is_error};
 use crate::protocol::resp::request::request_of;
+use crate::topology::Level;
 use crate::topology::{ShardId, Slot};
 
 /// The most lookups of one `SORT`, where every `GET` counts. More would miss the request's deadline.
@@ -35,7 +36,7 @@ fn look_up<'v>(values: &'v Fetched<'v>, pattern: &SortPattern<'v>, element: &[u8
 
 impl<'a> TxnCall<'a> {
     fn sort_options(&self) -> Result<SortOptions<'a>, ErrorReply> {
-        SortOptions::parse(self.args, self.parts.level, true, self.selection.database, self.spec.is_write())
+        SortOptions::parse(self.args, Level::OLDEST, true, self.selection.database, self.spec.is_write())
     }
 
     /// Whether this is a `SORT` that a participant cannot run: it lacks the keys, or does not know that a script needs a defined order.

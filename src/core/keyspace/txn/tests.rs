@@ -94,7 +94,7 @@ pub(super) fn execute_reclaiming(
     owner: &dyn Fn(Slot) -> ShardId,
     kept_bytes_max: usize,
 ) -> Executed {
-    let execution = Execution::new(members, keyspace.level(), owner);
+    let execution = Execution::new(members, owner);
     complete(keyspace, execution, owner, kept_bytes_max)
 }
 
@@ -212,7 +212,7 @@ fn a_scan_is_charged_for_the_keys_that_it_visits() {
 
 #[test]
 fn a_shard_that_is_certainly_needed_is_not_avoided() {
-    let mut parts = parts::Parts::new(0, Level::NEWEST, std::iter::once(slot("a")), &|_| ShardId(1));
+    let mut parts = parts::Parts::new(0, std::iter::once(slot("a")), &|_| ShardId(1));
     parts.avoided = vec![ShardId(1), OTHER];
     parts.begin_run(&shard(), 0);
     assert_eq!(parts.avoided, [OTHER]);

@@ -21,7 +21,7 @@ use super::command::{self, Category, CommandId, CommandSpec, Flag};
 use super::glob;
 use super::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::STRICT_RIGHTS_FROM;
+use crate::topology::history::STRICT_RIGHTS_FROM;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
 
 /// The prefix of an ACL error inside a script.

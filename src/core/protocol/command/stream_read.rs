@@ -8,7 +8,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 const TIMEOUT_NOT_AN_INTEGER: &str = "ERR timeout is not an integer or out of range";
 const UNBALANCED: &str = "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.";

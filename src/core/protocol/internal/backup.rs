@@ -87,15 +87,11 @@ pub struct BackupProgress {
     pub next_shard: ShardId,
     /// The latest restorable point in time, in Unix milliseconds.
     pub until_ms: Option<u64>,
-    /// Release 0.2.0 neither sends nor reads this.
-    #[serde(default)]
-    pub health: Option<BackupHealth>,
+    pub health: BackupHealth,
     /// Why it could not start again with its `shards.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
-    /// Releases before 0.5.0 neither send nor read this.
-    #[serde(default)]
-    pub release: Option<Release>,
+    pub release: Release,
 }
 
 /// A position in the log of each shard.

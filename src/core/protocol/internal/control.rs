@@ -17,7 +17,6 @@ use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
 use crate::protocol::reports::verification::{MarkDigests, MarkId, MarkPlace, SlotKeys, Verdict};
 use crate::topology::config::{CATALOG_NAME, Secret};
-use crate::topology::gates::BRIEF_POLLS_FROM;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, ClusterId, Database, Incarnation, Level, LogIndex, NodeName, Release,
     ReplicaId, Revision, ShardId, ShardName, Slot, Term,
@@ -62,7 +61,7 @@ pub struct Welcome {
     /// Whether leaders may count this node's replicas toward their leader leases.
     #[serde(default)]
     pub keeps_leases: bool,
-    /// Only for a proxy, and not from releases before 0.7.0.
+    /// Only for a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<NodeStart>,
     #[serde(flatten)]
@@ -215,13 +214,6 @@ pub enum ControlRequest {
     },
 }
 
-impl ControlRequest {
-    /// The request for a status whose list of proxies is not needed, in a cluster at this feature level.
-    pub fn brief_status(level: Level) -> Self {
-        if level >= BRIEF_POLLS_FROM { Self::BriefStatus } else { Self::Status }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlReply {
@@ -326,13 +318,13 @@ pub struct NodeReport {
     /// The memory limit, or zero for no limit.
     #[serde(default)]
     pub memory_limit_bytes: u64,
-    /// What determines that limit besides the cluster's. Releases before 0.3.0 do not report it.
+    /// What determines that limit besides the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own_limits: Option<crate::protocol::reports::memory::OwnLimits>,
-    /// What it really takes. Releases before 0.7.0 do not report it.
+    /// What it really takes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process_memory: Option<crate::protocol::reports::memory::ProcessMemory>,
-    /// Present in a container, from 0.7.0 on.
+    /// Present in a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_memory: Option<crate::protocol::reports::memory::WorkingMemory>,
     /// Present with `disk`. The memory above is then only the resident part of its data.
@@ -386,7 +378,7 @@ pub struct NodeReport {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
-    /// The time in Unix milliseconds. Release 0.1.0 does not report it.
+    /// The time in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub date_ms: Option<u64>,
     /// Clock skew: the offset from the median of the clocks that the node receives, in milliseconds. Positive means ahead.
@@ -459,10 +451,10 @@ pub struct ProxyReport {
     /// Whether it is shutting down on request, so its disappearance is expected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_ending: bool,
-    /// Whether it fails its readiness check. Below level 4, this is reported only until it first passes.
+    /// Whether it fails its readiness check.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
-    /// The feature level whose commands it offers to clients. Reported from level 2 on.
+    /// The feature level whose commands it offers to clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offered_level: Option<Level>,
     /// The nodes that it has no connection to.
@@ -481,7 +473,7 @@ pub struct ProxyReport {
 }
 
 impl ProxyReport {
-    /// The maximum JSON size, with the maximum number of users. Nodes of the first release accept 16 KiB and are sent no users.
+    /// The maximum JSON size, with the maximum number of users.
     pub const BYTES_MAX: usize = 96 * 1024;
     /// Longer reasons are truncated.
     pub const REASON_BYTES_MAX: usize = 2 * 1024;
@@ -500,7 +492,6 @@ pub struct LeadersReport {
     pub has_cold_indexes: bool,
     /// The shards that it leads, excluding the catalog.
     pub leading: Vec<LeaderReport>,
-    /// Releases before 0.6.0 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<crate::protocol::reports::health::HealthReport>,
 }
@@ -556,7 +547,10 @@ pub struct DatabaseReport {
 /// What a replica does besides reading and writing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReport {
-    /// On a leader, the members that are known to have what it committed a moment ago. Releases before 0.6.0 do not report it.
+    /// Whether its state is still below the oldest feature level that is served, and so may lack data from before the upgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unraised: bool,
+    /// On a leader, the members that are known to have what it committed a moment ago.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_step: Option<Vec<ReplicaId>>,
     /// Clients that wait for its keys.
@@ -576,7 +570,7 @@ pub struct ActivityReport {
     /// Its locked slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<LockReport>,
-    /// The writes to its shard alone that it has answered since its node started. Releases before 0.8.0 do not report them.
+    /// The writes to its shard alone that it has answered since its node started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_shard_writes: Option<u64>,
     /// The cross-shard requests that it has coordinated, if any.
@@ -596,7 +590,7 @@ pub struct ActivityReport {
     /// Whether its store is damaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_damaged: bool,
-    /// The price and the footprint of its data, of which its size is one. Releases before 0.9.0 do not report them.
+    /// The price and the footprint of its data, of which its size is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<DataSizes>,
     /// The memory that its node lacks for the snapshot that it waits for.

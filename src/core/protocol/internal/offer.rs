@@ -3,8 +3,6 @@
 
 use crate::protocol::wire::Wire;
 use crate::protocol::work_limit::WorkLimit;
-use crate::topology::Level;
-use crate::topology::gates::{CRITICAL_NODES_FROM, FROZEN_COPIES_FROM};
 
 const PRESSURE_BITS: u8 = 3;
 const CRITICAL_BIT: u8 = 4;
@@ -72,17 +70,13 @@ impl Offer {
         self.is_critical && self.pressure == Pressure::Full
     }
 
-    /// Encodes it for a peer of this feature level. An older one would ignore an offer that says it is critical.
-    pub fn put(self, level: Level, out: &mut Vec<u8>) {
+    pub fn put(self, out: &mut Vec<u8>) {
         self.work.0.put(out);
         self.reply_bytes.put(out);
         self.in_flight_bytes.put(out);
         out.push(match self.is_critical {
             false => self.pressure as u8,
-            true if level < CRITICAL_NODES_FROM => Pressure::Full as u8,
-            true if self.has_frozen_copy && level >= FROZEN_COPIES_FROM => {
-                self.pressure as u8 | CRITICAL_BIT | FROZEN_COPY_BIT
-            }
+            true if self.has_frozen_copy => self.pressure as u8 | CRITICAL_BIT | FROZEN_COPY_BIT,
             true => self.pressure as u8 | CRITICAL_BIT,
         });
     }
@@ -104,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_critical_node_is_full_to_a_peer_of_an_older_release() {
+    fn offers_read_back_what_they_wrote() {
         let critical = Offer { pressure: Pressure::Short, is_critical: true, ..Offer::UNLIMITED };
         let full = Offer { pressure: Pressure::Full, ..Offer::UNLIMITED };
         let copying = Offer { has_frozen_copy: true, ..critical };
-        for (level, expected) in [(FROZEN_COPIES_FROM, copying), (CRITICAL_NODES_FROM, critical), (Level(6), full)] {
+        for offer in [copying, critical, full] {
             let mut bytes = Vec::new();
-            copying.put(level, &mut bytes);
-            assert_eq!(Offer::take(&mut &bytes[..]), Some(expected));
+            offer.put(&mut bytes);
+            assert_eq!(Offer::take(&mut &bytes[..]), Some(offer));
         }
     }
 }

@@ -60,16 +60,12 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// Reads either form.
     pub fn decode(json: &[u8]) -> Option<Self> {
-        if json.starts_with(b"[") {
-            return Some(Self { live: serde_json::from_slice(json).ok()?, departed: Vec::new() });
-        }
         serde_json::from_slice(json).ok()
     }
 }
 
-/// Identifies the JSON of a roster. From feature level 6 on, a request carries the tag of the roster that the proxy has. If the roster
+/// Identifies the JSON of a roster. A request carries the tag of the roster that the proxy has. If the roster
 /// is unchanged, the response is that tag, which cannot be mistaken for JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RosterTag([u8; 9]);

@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::topology::compact::CompactSort;
-use crate::topology::gates::BACKUP_RECORDS_FROM;
 use crate::topology::{Catalog, Level, Release};
 
 /// A continuous backup reports every second. After this much silence it counts as stopped, which leaves time for a restart.
@@ -51,32 +50,20 @@ pub struct BackupReport {
     pub id: u64,
     pub ago_ms: u64,
     pub until_ms: Option<u64>,
-    /// Release 0.2.0 reports none.
-    pub health: Option<BackupHealth>,
+    pub health: BackupHealth,
     /// Why it could not start again with its `shards.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
-    /// Backups before 0.5.0 report none, and nodes before 0.5.0 pass none on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<Release>,
+    pub release: Release,
 }
 
 impl BackupReport {
-    /// The backup's release, or the newest one that it can be.
-    pub fn newest_release(&self) -> Release {
-        match (&self.release, &self.health) {
-            (Some(release), _) => release.clone(),
-            (None, Some(_)) => Release { level: Level(3), version: "0.4.0 or older".to_owned() },
-            (None, None) => Release { level: Level(1), version: "0.2.0".to_owned() },
-        }
-    }
-
     /// The newest report of each backup that still runs an older release.
     pub fn outdated<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Vec<&'a Self> {
         let mut newest = Vec::from_iter(reports);
         newest.compact_sort_by_key(|report| (report.id, report.ago_ms));
         newest.dedup_by_key(|report| report.id);
-        newest.retain(|report| report.newest_release().level < Level::NEWEST && report.ago_ms < OUTDATED_SILENT_MS);
+        newest.retain(|report| report.release.level < Level::NEWEST && report.ago_ms < OUTDATED_SILENT_MS);
         newest
     }
 }
@@ -84,8 +71,7 @@ impl BackupReport {
 /// What is known about one backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupSummary {
-    /// `None` if the catalog cannot record the backup, because it or the cluster has not been upgraded.
-    pub destination: Option<String>,
+    pub destination: String,
     #[serde(flatten)]
     pub health: BackupHealth,
     /// Its latest restore point, in Unix milliseconds.
@@ -101,33 +87,25 @@ impl BackupSummary {
     /// Summarizes every backup, given the reports of one node or of many.
     pub fn all(catalog: &Catalog, reports: &[BackupReport]) -> Vec<Self> {
         let newest = |id| reports.iter().filter(|report| report.id == id).min_by_key(|report| report.ago_ms);
-        let one_off = BackupHealth { state: BackupState::OneOff, reason: None };
+        // A backup without a record was retired.
         let recorded = catalog.backups.iter().map(|record| {
-            let is_running = |health: &BackupHealth| health.state != BackupState::OneOff;
-            let report = newest(record.id).filter(|report| report.health.as_ref().is_some_and(is_running));
-            let health = match report.and_then(|report| Some((report.ago_ms, report.health.clone()?))) {
-                _ if !record.is_continuous => one_off.clone(),
-                Some((ago_ms, health)) if ago_ms <= SILENT_MS_MAX => health,
-                last => BackupHealth { state: BackupState::Stopped, reason: last.and_then(|(_, it)| it.reason) },
+            let report = newest(record.id).filter(|report| report.health.state != BackupState::OneOff);
+            let health = match report {
+                _ if !record.is_continuous => BackupHealth { state: BackupState::OneOff, reason: None },
+                Some(report) if report.ago_ms <= SILENT_MS_MAX => report.health.clone(),
+                last => {
+                    BackupHealth { state: BackupState::Stopped, reason: last.and_then(|it| it.health.reason.clone()) }
+                }
             };
             Self {
-                destination: Some(record.destination.clone()),
+                destination: record.destination.clone(),
                 health,
                 until_ms: report.map_or(record.until_ms, |report| report.until_ms),
                 silent_ms: report.map(|report| report.ago_ms),
                 file_trouble: report.and_then(|report| report.file_trouble.clone()),
             }
         });
-        // Any other backup without a record was retired.
-        let unrecordable = reports.iter().filter(|it| it.health.is_none() || catalog.level < BACKUP_RECORDS_FROM);
-        let unrecorded = unrecordable.filter_map(|it| it.until_ms).max().map(|until_ms| Self {
-            destination: None,
-            health: one_off.clone(),
-            until_ms: Some(until_ms),
-            silent_ms: None,
-            file_trouble: None,
-        });
-        recorded.chain(unrecorded).collect()
+        recorded.collect()
     }
 
     /// The latest restore point of any of them.
@@ -152,18 +130,16 @@ mod tests {
             id: 1,
             ago_ms,
             until_ms,
-            health: Some(BackupHealth { state, reason: None }),
+            health: BackupHealth { state, reason: None },
             file_trouble: None,
-            release: None,
+            release: Release::own(),
         };
         let seen = |catalog: &Catalog, reports: &[BackupReport]| {
             Vec::from_iter(BackupSummary::all(catalog, reports).iter().map(|it| (it.health.state, it.until_ms)))
         };
         let (alive, old) = ([report(Running, 0, Some(9))], [report(Running, SILENT_MS_MAX + 1, Some(9))]);
-        assert_eq!(seen(&catalog, &old), [(OneOff, Some(9))], "before the upgrade");
         catalog.level = Level::NEWEST;
         assert_eq!(seen(&catalog, &old), [], "retired");
-        assert_eq!(seen(&catalog, &[BackupReport { health: None, ..old[0].clone() }]), [(OneOff, Some(9))]);
 
         catalog.backups =
             vec![BackupRecord { id: 1, destination: "/a".into(), is_continuous: true, until_ms: Some(5) }];
@@ -178,11 +154,17 @@ mod tests {
 
     #[test]
     fn a_backup_is_outdated_until_it_ends_or_is_upgraded() {
-        let old =
-            |id, ago_ms| BackupReport { id, ago_ms, until_ms: None, health: None, file_trouble: None, release: None };
-        let with_health = BackupReport { health: Some(BackupHealth { state: Running, reason: None }), ..old(2, 10) };
-        assert_eq!(BackupReport::outdated([&with_health]), [&with_health]);
-        let upgraded = BackupReport { release: Some(Release::own()), ..with_health };
+        let (health, release) =
+            (BackupHealth { state: Running, reason: None }, Release { level: Level::OLDEST, ..Release::own() });
+        let old = |id, ago_ms| BackupReport {
+            id,
+            ago_ms,
+            until_ms: None,
+            health: health.clone(),
+            file_trouble: None,
+            release: release.clone(),
+        };
+        let upgraded = BackupReport { release: Release::own(), ..old(2, 10) };
         let reports = [old(1, 60_000), old(2, 900), old(3, OUTDATED_SILENT_MS), old(1, 900), upgraded, old(1, 800)];
         assert_eq!(BackupReport::outdated(&reports), [&old(1, 800)]);
     }

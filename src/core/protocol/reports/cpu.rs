@@ -1,4 +1,4 @@
-//! How a node's engines use its CPUs. Percentages are of one CPU. Releases before 0.3.0 report none of this.
+//! How a node's engines use its CPUs. Percentages are of one CPU.
 
 use serde::{Deserialize, Serialize};
 

@@ -130,16 +130,12 @@ impl LoadReport {
     }
 }
 
-/// Formats a key for reports: non-printable bytes become `\xff`, backslashes are doubled, and a truncated key ends in `...`.
+/// Formats a key for reports: bytes are escaped as in a Rust string, and a truncated key ends in `...`.
 pub fn key_text(key: &[u8]) -> String {
     const CUT: &str = "...";
     let (mut text, mut cut_at) = (String::new(), 0);
     for &byte in key {
-        match byte {
-            b'\\' => text.push_str("\\\\"),
-            b' '..=b'~' => text.push(byte.into()),
-            _ => text.push_str(&format!("\\x{byte:02x}")),
-        }
+        text.extend(byte.escape_ascii().map(char::from));
         if text.len() > KEY_CHARS_MAX {
             return text[..cut_at].to_owned() + CUT;
         }
@@ -156,7 +152,7 @@ mod tests {
 
     #[test]
     fn any_key_is_short_printable_text() {
-        assert_eq!(key_text(b"a b\\\r\n\x1b[2J\xff"), r"a b\\\x0d\x0a\x1b[2J\xff");
+        assert_eq!(key_text(b"a b\\\r\n\x1b[2J\xff"), r"a b\\\r\n\x1b[2J\xff");
         assert_eq!(key_text(&[b'k'; 128]), "k".repeat(128));
         assert_eq!(key_text(&[b'k'; 129]), "k".repeat(125) + "...");
         assert_eq!(key_text(&[0; 1000]), r"\x00".repeat(31) + "...", "no escape is cut");

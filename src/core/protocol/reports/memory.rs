@@ -10,9 +10,8 @@ use super::store::StoreReport;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::size;
 use crate::protocol::work_limit::WorkLimit;
+use crate::topology::Revision;
 use crate::topology::config::MemoryConfig;
-use crate::topology::gates::{LARGER_DATA_SHARE_FROM, MACHINE_CAPS_CONTAINER_FROM, MACHINE_LIMITS_FROM};
-use crate::topology::{Level, Revision};
 
 /// What `CONFIG SET` changes in the catalog.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,7 +44,7 @@ const WINDOW_BYTES_MIN: u64 = 64 << 10;
 pub struct MemoryReport {
     /// What counts against the limit.
     pub used_bytes: u64,
-    /// What that node really takes. Releases before 0.7.0 do not report it.
+    /// What that node really takes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ProcessMemory>,
     /// The node's own limit (`--max-memory`); zero: none.
@@ -56,7 +55,7 @@ pub struct MemoryReport {
     /// The limit that its machine's memory gives a cache, unless one is configured; zero: none.
     #[serde(default)]
     pub cache_limit_bytes: u64,
-    /// Its share of its cgroup, whatever its limit is; zero: none, or a release before 0.7.0.
+    /// Its share of its cgroup, whatever its limit is; zero: none.
     #[serde(default)]
     pub container_bytes: u64,
     /// The memory of its machine; zero: unknown.
@@ -178,10 +177,10 @@ pub struct WorkingMemory {
 pub struct OwnLimits {
     /// `--max-memory`; zero: none.
     pub set_bytes: u64,
-    /// Its share of its cgroup, unless it was started with `--max-memory 0`. Before 0.7.0, any `--max-memory` hid it.
+    /// Its share of its cgroup, unless it was started with `--max-memory 0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cgroup: Option<CgroupShare>,
-    /// Its share of its machine's memory, if it has no cgroup. It is a field of its own, because 0.7.0 derives a limit from `cgroup`.
+    /// Its share of its machine's memory, if it has no cgroup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<MachineShare>,
 }
@@ -191,23 +190,17 @@ impl OwnLimits {
         Self { set_bytes, cgroup, machine: None }
     }
 
-    /// The same node's limits in a cluster with these settings and this feature level.
+    /// The same node's limits in a cluster with these settings.
     #[must_use]
-    pub fn under(self, config: MemoryConfig, level: Level) -> Self {
-        let cache_limit = match config.policy.evicts() {
-            false => CacheLimit::None,
-            true if level < MACHINE_LIMITS_FROM => CacheLimit::Pending,
-            true => CacheLimit::InForce,
-        };
-        let at_level = |share: CgroupShare| CgroupShare {
-            limit_ignores_machine: share.machine_bytes.is_some() && level < MACHINE_CAPS_CONTAINER_FROM,
+    pub fn under(self, config: MemoryConfig) -> Self {
+        let cache_limit = if config.policy.evicts() { CacheLimit::InForce } else { CacheLimit::None };
+        let enlarged = |share: CgroupShare| CgroupShare {
             // With `disk`, the limit counts prices, which can be below the real size.
-            larger_limit_bytes: larger_limit_bytes(share.bytes())
-                .filter(|_| level >= LARGER_DATA_SHARE_FROM && !config.has_disk()),
+            larger_limit_bytes: larger_limit_bytes(share.bytes()).filter(|_| !config.has_disk()),
             ..share
         };
         let machine = self.machine.map(|machine| MachineShare { cache_limit, ..machine });
-        Self { cgroup: self.cgroup.map(at_level), machine, ..self }
+        Self { cgroup: self.cgroup.map(enlarged), machine, ..self }
     }
 
     /// The share of the machine, if no limit is configured that would win over the one that it gives a cache.
@@ -257,8 +250,6 @@ pub struct MachineShare {
 pub enum CacheLimit {
     /// The policy evicts nothing.
     None,
-    /// It will once the feature level has risen.
-    Pending,
     InForce,
 }
 
@@ -285,9 +276,6 @@ pub struct CgroupShare {
     /// The machine's memory, if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_bytes: Option<u64>,
-    /// Whether the limit on data still derives from `cgroup_bytes` alone, because lowering it needs a feature level.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub limit_ignores_machine: bool,
     /// The limit on data, if it is above the default because the container is large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub larger_limit_bytes: Option<u64>,
@@ -295,14 +283,7 @@ pub struct CgroupShare {
 
 impl CgroupShare {
     pub const fn new(cgroup_bytes: u64, nodes: u64) -> Self {
-        Self {
-            cgroup_bytes,
-            nodes,
-            is_declared: false,
-            machine_bytes: None,
-            limit_ignores_machine: false,
-            larger_limit_bytes: None,
-        }
+        Self { cgroup_bytes, nodes, is_declared: false, machine_bytes: None, larger_limit_bytes: None }
     }
 
     /// The same on a machine with so much memory. Zero means that it is unknown.
@@ -318,8 +299,7 @@ impl CgroupShare {
 
     /// The limit for one node's data.
     pub fn limit_bytes(self) -> u64 {
-        let bytes = if self.limit_ignores_machine { self.cgroup_bytes / self.nodes.max(1) } else { self.bytes() };
-        self.larger_limit_bytes.unwrap_or_else(|| default_limit_bytes(bytes))
+        self.larger_limit_bytes.unwrap_or_else(|| default_limit_bytes(self.bytes()))
     }
 }
 
@@ -338,7 +318,7 @@ fn larger_limit_bytes(container_bytes: u64) -> Option<u64> {
 impl std::fmt::Display for CgroupShare {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (source, bytes) = match self.machine_bytes {
-            Some(bytes) if !self.limit_ignores_machine => ("the machine's memory", bytes),
+            Some(bytes) => ("the machine's memory", bytes),
             _ if self.is_declared => ("--total-memory", self.cgroup_bytes),
             _ => ("a cgroup's limit", self.cgroup_bytes),
         };
@@ -514,32 +494,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_caps_its_container_at_once_and_the_limit_on_data_with_the_feature_level() {
+    fn a_machine_caps_its_container_and_the_limit_on_data() {
         let own = OwnLimits::new(0, Some(CgroupShare::new(1024 << 20, 1).on_machine(256 << 20)));
-        for (level, limit_mib) in [(Level(7), 480), (MACHINE_CAPS_CONTAINER_FROM, 96)] {
-            let own = own.under(MemoryConfig::default(), level);
-            assert_eq!([own.plan(0).unwrap().container_bytes(), own.limit_bytes(0)], [256 << 20, limit_mib << 20]);
-        }
+        let own = own.under(MemoryConfig::default());
+        assert_eq!([own.plan(0).unwrap().container_bytes(), own.limit_bytes(0)], [256 << 20, 96 << 20]);
         assert_eq!(CgroupShare::new(100, 1).on_machine(100), CgroupShare::new(100, 1).on_machine(0));
     }
 
     #[test]
-    fn data_gets_two_thirds_of_a_large_container_with_the_feature_level() {
-        let plan = |mib: u64, config, level| {
-            OwnLimits::new(0, Some(CgroupShare::new(mib << 20, 1))).under(config, level).plan(0).unwrap()
-        };
+    fn data_gets_two_thirds_of_a_large_container() {
+        let plan =
+            |mib: u64, config| OwnLimits::new(0, Some(CgroupShare::new(mib << 20, 1))).under(config).plan(0).unwrap();
         let in_memory = MemoryConfig::default();
         for (mib, percent, work_mib) in
             [(256, 37, 41), (2048, 48, 310), (4096, 63, 320), (8192, 67, 512), (65536, 67, 4096)]
         {
-            let large = plan(mib, in_memory, LARGER_DATA_SHARE_FROM);
+            let large = plan(mib, in_memory);
             let found = (large.limit_bytes * 100 / large.container_bytes(), large.reserved_work_bytes() >> 20);
             assert_eq!((found, large.fits()), ((percent, work_mib), true), "{large}");
         }
         let with_disk = MemoryConfig { disk_bytes: 1 << 40, ..in_memory };
-        for small in [plan(8192, in_memory, Level(7)), plan(8192, with_disk, LARGER_DATA_SHARE_FROM)] {
-            assert_eq!(small.limit_bytes, 4064 << 20);
-        }
+        assert_eq!(plan(8192, with_disk).limit_bytes, 4064 << 20);
     }
 
     #[test]
@@ -597,7 +572,6 @@ mod tests {
             OwnLimits { set_bytes, cgroup: None, machine }
         };
         assert_eq!(limits(0, CacheLimit::None).limit_bytes(0), 0);
-        assert_eq!(limits(0, CacheLimit::Pending).limit_bytes(0), 0);
         assert_eq!(limits(0, CacheLimit::InForce).limit_bytes(0), 1024 << 20);
         assert_eq!(limits(0, CacheLimit::InForce).limit_bytes(1 << 40), 1 << 40);
 

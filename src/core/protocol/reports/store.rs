@@ -1,4 +1,4 @@
-//! What a node with `disk` reports about its data and the stores that hold it. Releases before 0.3.0 report none of this.
+//! What a node with `disk` reports about its data and the stores that hold it.
 
 use serde::{Deserialize, Serialize};
 

@@ -159,7 +159,7 @@ pub struct VitalsReport {
     /// Whether its data directory was copied, and has not caught up since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
-    /// The newest first. Releases before 0.4.0 keep none.
+    /// The newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<SampleReport>,
 }

@@ -12,7 +12,7 @@ use super::text::{self, Language};
 use super::{Metric, VectorOptions};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::topology::Level;
-use crate::topology::gates::{APPROXIMATE_INDEXES_FROM, SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
+use crate::topology::history::{APPROXIMATE_INDEXES_FROM, SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
 
 const PREFIXES_MAX: usize = 16;
 const FIELDS_MAX: usize = 1024;

@@ -2,9 +2,6 @@
 
 use std::fmt::Display;
 
-use crate::topology::Level;
-use crate::topology::gates::SEARCH_EXTENSIONS_FROM;
-
 /// The error is the text of the reply.
 pub type SearchResult<T = ()> = Result<T, String>;
 
@@ -40,11 +37,6 @@ pub fn not_found(name: &[u8]) -> String {
 
 pub fn unsupported(name: &[u8]) -> String {
     format!("ERR {} is not supported in search", shown(name).to_uppercase())
-}
-
-/// Fails if some shards may not understand an extension yet.
-pub fn require_extensions(level: Level, name: &[u8]) -> SearchResult {
-    if level >= SEARCH_EXTENSIONS_FROM { Ok(()) } else { Err(unsupported(name)) }
 }
 
 pub fn unsupported_value(option: &str, value: &[u8]) -> String {

@@ -10,7 +10,6 @@ use super::query::scanner::Scanner;
 use super::text::{unescape, unescape_tag};
 use super::{Allowance, Cell, DEPTH_MAX, Weigh};
 use crate::protocol::numbers::parse_double;
-use crate::topology::Level;
 
 #[derive(Debug)]
 pub enum Expression {
@@ -73,7 +72,6 @@ type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> SearchResult<usize>;
 struct Parser<'a> {
     scanner: Scanner<'a>,
     resolve: Resolve<'a>,
-    level: Level,
 }
 
 impl Parser<'_> {
@@ -85,10 +83,7 @@ impl Parser<'_> {
         let Some(operators) = PRECEDENCES.get(precedence) else { return self.operand(depth) };
         let first = self.chain(precedence + 1, depth)?;
         let mut rest: Vec<(Operator, Expression)> = Vec::new();
-        while let Some(&(token, operator)) = operators.iter().find(|(token, _)| self.scanner.accept(token)) {
-            if matches!(operator, Operator::Remainder | Operator::Power) {
-                errors::require_extensions(self.level, token.as_bytes())?;
-            }
+        while let Some(&(_, operator)) = operators.iter().find(|(token, _)| self.scanner.accept(token)) {
             if rest.last().is_some_and(|(last, _)| {
                 matches!(precedence, COMPARISON | POWER) || precedence == LOGIC && *last != operator
             }) {
@@ -137,7 +132,6 @@ impl Parser<'_> {
 
     /// Reads what follows a function's `(`.
     fn call(&mut self, name: &[u8], depth: usize) -> SearchResult<Expression> {
-        errors::require_extensions(self.level, name)?;
         let mut arguments = Vec::new();
         while !self.scanner.accept(")") {
             if !arguments.is_empty() {
@@ -168,8 +162,8 @@ impl Expression {
         }
     }
 
-    pub fn parse<'a>(text: &'a [u8], level: Level, resolve: Resolve<'a>) -> SearchResult<Self> {
-        let mut parser = Parser { scanner: Scanner::new(text), resolve, level };
+    pub fn parse<'a>(text: &'a [u8], resolve: Resolve<'a>) -> SearchResult<Self> {
+        let mut parser = Parser { scanner: Scanner::new(text), resolve };
         let expression = parser.chain(LOGIC, 0)?;
         parser.scanner.skip_spaces();
         match parser.scanner.peek() {

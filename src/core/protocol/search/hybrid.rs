@@ -7,8 +7,7 @@ use super::plan::{DEFAULT_LIMIT, steps_within};
 use super::query::{Nearest, Probe, Query, Syntax};
 use super::steps::{Aggregation, Step};
 use super::{Definition, FieldType, Fusion, Output, Plan, Projection, RESULTS_MAX, Ranking, Scorer, Source};
-use crate::topology::Level;
-use crate::topology::gates::APPROXIMATE_INDEXES_FROM;
+use crate::topology::history::APPROXIMATE_INDEXES_FROM;
 
 const ALIAS: &str = "YIELD_SCORE_AS";
 
@@ -147,9 +146,9 @@ impl Combination {
     }
 }
 
-pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchResult<Plan> {
+pub fn plan(words: &[&[u8]], definition: &Definition) -> SearchResult<Plan> {
     let arguments = &mut Arguments(words);
-    let mut syntax = Syntax { is_second_dialect: true, ..Syntax::new(level, definition.language) };
+    let mut syntax = Syntax { is_second_dialect: true, ..Syntax::new(definition.language) };
     let mut aliases = Projection::default();
     // The number of searches is optional.
     arguments.accept("2");
@@ -159,7 +158,7 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
     let text = arguments.value("SEARCH")?;
     while !arguments.accept("VSIM") {
         if arguments.accept("SCORER") {
-            syntax.scorer = Scorer::named(arguments.value("SCORER")?, level)?;
+            syntax.scorer = Scorer::named(arguments.value("SCORER")?)?;
         } else if !take_alias(arguments, Ranking::Text, &mut aliases)? {
             return Err(errors::bad_argument("FT.HYBRID", "SCORER, YIELD_SCORE_AS or VSIM after the query"));
         }
@@ -176,7 +175,7 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
             b"TIMEOUT" => timeout_ms = arguments.count("TIMEOUT")?,
             // It allows any order.
             b"NOSORT" => {}
-            name => steps.push(Step::parse(name, arguments, level)?),
+            name => steps.push(Step::parse(name, arguments)?),
         }
     }
     syntax.check_size(words)?;
@@ -185,7 +184,7 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
     let Combination { method, window } = combination;
     let fusion =
         Fusion { vector_query: vector.query(window, definition, &syntax)?, radius: vector.radius, method, window };
-    let (aggregation, projection) = plan_steps(steps, aliases, definition, level)?;
+    let (aggregation, projection) = plan_steps(steps, aliases, definition)?;
     Ok(Plan {
         needs_scores: query.is_scored(&query.filter),
         scorer: syntax.scorer,
@@ -194,7 +193,6 @@ pub fn plan(words: &[&[u8]], definition: &Definition, level: Level) -> SearchRes
         output: Output::Rows(aggregation),
         projection,
         steps_max: steps_within(timeout_ms),
-        level,
     })
 }
 
@@ -202,7 +200,6 @@ fn plan_steps(
     mut steps: Vec<Step<'_>>,
     mut aliases: Projection,
     definition: &Definition,
-    level: Level,
 ) -> SearchResult<(Aggregation, Projection)> {
     const FUSED: Source = Source::Hybrid(Ranking::Fused);
     for (name, source) in aliases.names.iter().zip(&aliases.sources) {
@@ -225,5 +222,5 @@ fn plan_steps(
     if !last_steps.any(|step| matches!(step, Step::Limit(_) | Step::Sort { .. })) {
         steps.push(Step::Limit((0, DEFAULT_LIMIT)));
     }
-    Aggregation::plan(steps, columns, aliases, definition, level)
+    Aggregation::plan(steps, columns, aliases, definition)
 }

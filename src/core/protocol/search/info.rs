@@ -32,9 +32,9 @@ wire_struct! {
 
 impl IndexCounts {
     /// Also sums the health, if the parts have it.
-    pub fn sum<'a>(parts: &[&'a [u8]]) -> SearchResult<(Self, Option<IndexHealth<'a>>)> {
+    pub fn sum<'a>(parts: &[&'a [u8]]) -> SearchResult<(Self, IndexHealth<'a>)> {
         let mut sum = Self::default();
-        let mut health: Option<IndexHealth<'_>> = None;
+        let mut health = IndexHealth::default();
         for mut rest in parts.iter().copied() {
             let part = Self::take(&mut rest).ok_or(errors::MALFORMED)?;
             sum.documents += part.documents;
@@ -42,12 +42,9 @@ impl IndexCounts {
             sum.bytes += part.bytes;
             sum.stale_slots += part.stale_slots;
             sum.is_indexing |= part.is_indexing;
-            if !rest.is_empty() {
-                let part = IndexHealth::decoded(rest).ok_or(errors::MALFORMED)?;
-                let health = health.get_or_insert_default();
-                health.backlog_keys += part.backlog_keys;
-                health.rejection = health.rejection.max(part.rejection);
-            }
+            let part = IndexHealth::decoded(rest).ok_or(errors::MALFORMED)?;
+            health.backlog_keys += part.backlog_keys;
+            health.rejection = health.rejection.max(part.rejection);
         }
         Ok((sum, health))
     }
@@ -114,7 +111,7 @@ pub fn write_info(
     name: &[u8],
     definition: &Definition,
     counts: IndexCounts,
-    health: Option<IndexHealth<'_>>,
+    health: IndexHealth<'_>,
     reply: &mut ReplyWriter<'_>,
 ) {
     let integers = |names| unused(names, &Item::Integer(0));
@@ -137,7 +134,7 @@ pub fn write_info(
     entries.push(("hash_indexing_failures", Item::Integer(counts.rejected)));
     entries.extend(doubles("total_indexing_time"));
     entries.push(("indexing", Item::Integer(counts.is_indexing.into())));
-    entries.push(("percent_indexed", Item::Double(counts.indexed_share(health.map_or(0, |it| it.backlog_keys)))));
+    entries.push(("percent_indexed", Item::Double(counts.indexed_share(health.backlog_keys))));
     entries.extend(integers("number_of_uses cleaning"));
     let mut collector = doubles("bytes_collected total_ms_run total_cycles average_cycle_time_ms last_run_time_ms");
     collector.extend(doubles("gc_numeric_trees_missed gc_blocks_denied"));
@@ -147,10 +144,8 @@ pub fn write_info(
         entries
             .push(("stopwords_list", Item::List(words.iter().map(|word| Item::Text(text::spelling(word))).collect())));
     }
-    if let Some(health) = health {
-        entries.push(("dialect_stats", Item::Map(integers("dialect_1 dialect_2 dialect_3 dialect_4"))));
-        entries.push(("Index Errors", describe_errors(counts.rejected, health)));
-    }
+    entries.push(("dialect_stats", Item::Map(integers("dialect_1 dialect_2 dialect_3 dialect_4"))));
+    entries.push(("Index Errors", describe_errors(counts.rejected, health)));
     Item::Map(entries).write(reply);
 }
 

@@ -10,8 +10,6 @@ use super::steps::{Aggregation, Step};
 use super::text::Language;
 use super::{Definition, Fusion, Markup, RESULTS_MAX, Ranking, Scorer};
 use crate::protocol::resp::request::Args;
-use crate::topology::Level;
-use crate::topology::gates::SEARCH_EXTENSIONS_FROM;
 
 /// The most work of one search in one shard: about ten seconds.
 pub const STEPS_MAX: u64 = 500_000_000;
@@ -31,8 +29,6 @@ pub struct Plan {
     pub needs_scores: bool,
     pub scorer: Scorer,
     pub steps_max: u64,
-    /// The feature level by whose rules the request was read.
-    pub level: Level,
 }
 
 #[derive(Debug)]
@@ -193,14 +189,9 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(
-        mut arguments: Arguments<'a>,
-        is_aggregation: bool,
-        definition: &Definition,
-        level: Level,
-    ) -> SearchResult<Self> {
+    fn parse(mut arguments: Arguments<'a>, is_aggregation: bool, definition: &Definition) -> SearchResult<Self> {
         let mut options = Self {
-            syntax: Syntax::new(level, definition.language),
+            syntax: Syntax::new(definition.language),
             page: Page { limit: DEFAULT_LIMIT, has_content: true, ..Page::default() },
             timeout_ms: 0,
             has_all_matches: false,
@@ -210,7 +201,6 @@ impl<'a> Options<'a> {
             cursor: None,
         };
         let words = arguments.0;
-        let is_extended = level >= SEARCH_EXTENSIONS_FROM;
         let mut scorer = None;
         while let Some(word) = arguments.pop() {
             match (&keyword(word)[..], is_aggregation) {
@@ -220,22 +210,19 @@ impl<'a> Options<'a> {
                 (b"DIALECT", _) => {
                     // Dialect 4 only lets Redis stop counting early.
                     const DIALECTS: &[(&str, u8)] = &[("1", 1), ("2", 2), ("3", 3), ("4", 3)];
-                    let dialect = arguments.choice("DIALECT", if is_extended { DIALECTS } else { &DIALECTS[..2] })?;
+                    let dialect = arguments.choice("DIALECT", DIALECTS)?;
                     options.syntax.is_second_dialect = dialect >= 2;
                     options.has_all_matches = dialect >= 3 && definition.is_json;
                 }
-                (b"WITHOUTCOUNT", _) if is_extended => {}
-                (name @ (b"INFIELDS" | b"INKEYS"), _) | (name @ (b"FILTER" | b"GEOFILTER"), false) if is_extended => {
+                (name @ (b"INFIELDS" | b"INKEYS"), _) | (name @ (b"FILTER" | b"GEOFILTER"), false) => {
                     options.syntax.restrictions.take(name, &mut arguments)?
                 }
                 (b"TIMEOUT", _) => options.timeout_ms = arguments.count("TIMEOUT")?,
                 (b"SCORER", _) => scorer = Some(arguments.value("SCORER")?),
-                (b"HIGHLIGHT", false) if is_extended => {
-                    options.page.markup.take_highlight(&mut arguments, definition)?
-                }
-                (b"SUMMARIZE", false) if is_extended => options.page.markup.take_summary(&mut arguments, definition)?,
+                (b"HIGHLIGHT", false) => options.page.markup.take_highlight(&mut arguments, definition)?,
+                (b"SUMMARIZE", false) => options.page.markup.take_summary(&mut arguments, definition)?,
                 (b"WITHSCORES", false) | (b"ADDSCORES", true) => options.page.has_scores = true,
-                (b"WITHCOUNT", _) => {}
+                (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
                 (b"NOCONTENT", false) => options.page.has_content = false,
                 (b"RETURN", false) if options.returned.is_some() => {
                     return Err(errors::bad_argument("RETURN", "only one list"));
@@ -250,13 +237,13 @@ impl<'a> Options<'a> {
                     options.page.is_descending = arguments.direction();
                 }
                 (b"WITHCURSOR", true) => options.cursor = Some(CursorOptions::DEFAULT.take(&mut arguments)?),
-                (name, true) => options.steps.push(Step::parse(name, &mut arguments, level)?),
+                (name, true) => options.steps.push(Step::parse(name, &mut arguments)?),
                 (_, false) => return Err(errors::unsupported(word)),
             }
         }
         options.syntax.check_size(words)?;
         if let Some(name) = scorer.filter(|_| !is_aggregation || options.page.has_scores) {
-            options.syntax.scorer = Scorer::named(name, level)?;
+            options.syntax.scorer = Scorer::named(name)?;
         }
         // The proxy would not learn the best score.
         if options.syntax.scorer == Scorer::RelativeBm25 && options.page.has_scores {
@@ -314,19 +301,18 @@ pub fn query_bytes(args: Args<'_>) -> usize {
 
 impl Plan {
     /// Reads the arguments of `FT.SEARCH`, `FT.AGGREGATE` or `FT.HYBRID` that follow the index's name.
-    pub fn of_command(name: &[u8], words: &[&[u8]], definition: &Definition, level: Level) -> SearchResult<Self> {
+    pub fn of_command(name: &[u8], words: &[&[u8]], definition: &Definition) -> SearchResult<Self> {
         if name.eq_ignore_ascii_case(b"ft.hybrid") {
-            errors::require_extensions(level, name)?;
-            return super::hybrid::plan(words, definition, level);
+            return super::hybrid::plan(words, definition);
         }
-        Self::parse(words, name.eq_ignore_ascii_case(b"ft.aggregate"), definition, level)
+        Self::parse(words, name.eq_ignore_ascii_case(b"ft.aggregate"), definition)
     }
 
     /// The same for the first two.
-    pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition, level: Level) -> SearchResult<Self> {
+    pub fn parse(words: &[&[u8]], is_aggregation: bool, definition: &Definition) -> SearchResult<Self> {
         let mut arguments = Arguments(words);
         let text = arguments.value("the query")?;
-        let options = Options::parse(arguments, is_aggregation, definition, level)?;
+        let options = Options::parse(arguments, is_aggregation, definition)?;
         let query = Query::parse(text, definition, &options.syntax)?;
         let steps_max = steps_within(options.timeout_ms);
         let scorer = options.syntax.scorer;
@@ -339,12 +325,12 @@ impl Plan {
             if options.page.has_scores {
                 columns.add(b"__score", Source::Score)?;
             }
-            let (aggregation, projection) = Aggregation::plan(options.steps, columns, distances, definition, level)?;
+            let (aggregation, projection) = Aggregation::plan(options.steps, columns, distances, definition)?;
             (Output::Rows(Aggregation { cursor: options.cursor, ..aggregation }), projection)
         } else {
             let (page, projection) = options.into_page(&query, definition)?;
             (Output::Hits(page), projection)
         };
-        Ok(Self { query, fusion: None, output, projection, needs_scores, scorer, steps_max, level })
+        Ok(Self { query, fusion: None, output, projection, needs_scores, scorer, steps_max })
     }
 }

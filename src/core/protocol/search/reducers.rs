@@ -8,7 +8,6 @@ use super::errors::{self, SearchResult};
 use super::plan::property;
 use super::{Allowance, Cell, ResultRow};
 use crate::protocol::wire::Wire;
-use crate::topology::Level;
 
 /// The cost of keeping a value, and its memory apart from its bytes.
 const KEPT_STEPS: usize = 8;
@@ -35,7 +34,7 @@ pub enum Reducer {
 
 impl Reducer {
     /// Also returns the names of its inputs.
-    pub fn parse<'a>(name: &[u8], mut list: Arguments<'a>, level: Level) -> SearchResult<(Self, Vec<&'a [u8]>)> {
+    pub fn parse<'a>(name: &[u8], mut list: Arguments<'a>) -> SearchResult<(Self, Vec<&'a [u8]>)> {
         let mut inputs = Vec::from_iter(list.pop().map(property));
         let reducer = match &keyword(name)[..] {
             b"COUNT" => Self::Count,
@@ -43,21 +42,19 @@ impl Reducer {
             b"MIN" => Self::Min,
             b"MAX" => Self::Max,
             b"AVG" => Self::Average,
-            other => match errors::require_extensions(level, name).map(|()| other)? {
-                b"STDDEV" => Self::Deviation,
-                b"QUANTILE" => match list.amount("QUANTILE")? {
-                    share @ ..=1.0 => Self::Quantile(share),
-                    _ => return Err(errors::bad_argument("QUANTILE", "a number from 0 to 1")),
-                },
-                b"COUNT_DISTINCT" | b"COUNT_DISTINCTISH" => Self::CountDistinct,
-                b"TOLIST" => Self::List,
-                b"FIRST_VALUE" if list.accept("BY") => {
-                    inputs.push(property(list.value("BY")?));
-                    Self::First { is_descending: list.direction() }
-                }
-                b"FIRST_VALUE" => Self::First { is_descending: false },
-                _ => return Err(errors::unsupported(name)),
+            b"STDDEV" => Self::Deviation,
+            b"QUANTILE" => match list.amount("QUANTILE")? {
+                share @ ..=1.0 => Self::Quantile(share),
+                _ => return Err(errors::bad_argument("QUANTILE", "a number from 0 to 1")),
             },
+            b"COUNT_DISTINCT" | b"COUNT_DISTINCTISH" => Self::CountDistinct,
+            b"TOLIST" => Self::List,
+            b"FIRST_VALUE" if list.accept("BY") => {
+                inputs.push(property(list.value("BY")?));
+                Self::First { is_descending: list.direction() }
+            }
+            b"FIRST_VALUE" => Self::First { is_descending: false },
+            _ => return Err(errors::unsupported(name)),
         };
         if !list.0.is_empty() || inputs.is_empty() != (reducer == Self::Count) {
             return Err(errors::bad_argument("REDUCE", "no argument for COUNT, and one for the others"));

@@ -1,8 +1,7 @@
 //! The choices of `SCORER`.
 
 use super::arguments::Arguments;
-use super::errors::{self, SearchResult};
-use crate::topology::Level;
+use super::errors::SearchResult;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scorer {
@@ -34,12 +33,8 @@ const SCORERS: &[(&str, Scorer)] = &[
 ];
 
 impl Scorer {
-    pub(super) fn named(name: &[u8], level: Level) -> SearchResult<Self> {
-        let scorer = Arguments(&[name]).choice("SCORER", SCORERS)?;
-        if scorer != Self::Bm25 {
-            errors::require_extensions(level, &[b"SCORER ", name].concat())?;
-        }
-        Ok(scorer)
+    pub(super) fn named(name: &[u8]) -> SearchResult<Self> {
+        Arguments(&[name]).choice("SCORER", SCORERS)
     }
 
     /// Whether it is not based on standard BM25, so that postings give no bound on its scores.

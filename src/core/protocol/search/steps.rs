@@ -7,7 +7,6 @@ use super::grouping::Grouping;
 use super::plan::{COLUMNS_MAX, DEFAULT_LIMIT, property, take_limit};
 use super::reducers::Reducer;
 use super::{CursorOptions, Definition, Projection, RESULTS_MAX, Source};
-use crate::topology::Level;
 
 const AGGREGATION_STEPS_MAX: usize = 1024;
 
@@ -69,7 +68,7 @@ pub struct Window {
 }
 
 impl<'a> Step<'a> {
-    pub fn parse(name: &[u8], arguments: &mut Arguments<'a>, level: Level) -> SearchResult<Self> {
+    pub fn parse(name: &[u8], arguments: &mut Arguments<'a>) -> SearchResult<Self> {
         Ok(match name {
             b"LOAD" if arguments.accept("*") => Self::LoadAll,
             b"LOAD" => Self::Load(arguments.list("LOAD")?),
@@ -100,7 +99,7 @@ impl<'a> Step<'a> {
                 let keys = arguments.list("GROUPBY")?;
                 let mut reductions = Vec::new();
                 while arguments.accept("REDUCE") {
-                    reductions.push(Reduction::parse(arguments, level)?);
+                    reductions.push(Reduction::parse(arguments)?);
                 }
                 Self::Group { keys, reductions }
             }
@@ -110,10 +109,10 @@ impl<'a> Step<'a> {
 }
 
 impl<'a> Reduction<'a> {
-    fn parse(arguments: &mut Arguments<'a>, level: Level) -> SearchResult<Self> {
+    fn parse(arguments: &mut Arguments<'a>) -> SearchResult<Self> {
         let function = arguments.value("REDUCE")?;
         let list = arguments.list("REDUCE")?;
-        let (reducer, inputs) = Reducer::parse(function, list, level)?;
+        let (reducer, inputs) = Reducer::parse(function, list)?;
         let listed = Vec::from_iter(list.0.iter().map(|word| property(word))).join(&b',');
         let generated = || [b"__generated_alias", function, &listed].concat().to_ascii_lowercase();
         Ok(Self { reducer, inputs, name: arguments.alias()?.map_or_else(generated, <[u8]>::to_vec) })
@@ -122,7 +121,6 @@ impl<'a> Reduction<'a> {
 
 struct Planner<'a> {
     definition: &'a Definition,
-    level: Level,
     distances: Projection,
     /// The columns of the rows at this point.
     columns: Projection,
@@ -139,12 +137,10 @@ impl Aggregation {
         columns: Projection,
         distances: Projection,
         definition: &Definition,
-        level: Level,
     ) -> SearchResult<(Self, Projection)> {
         errors::check_limit(steps.len(), AGGREGATION_STEPS_MAX, "steps in an aggregation")?;
         let mut planner = Planner {
             definition,
-            level,
             distances,
             columns,
             loaded: None,
@@ -216,7 +212,7 @@ impl Planner<'_> {
     }
 
     fn expression(&mut self, text: &[u8]) -> SearchResult<Expression> {
-        Expression::parse(text, self.level, &mut |name| self.column(name))
+        Expression::parse(text, &mut |name| self.column(name))
     }
 
     fn end_stage(&mut self, sink: Sink) {

@@ -5,7 +5,6 @@ use super::Definition;
 use super::errors::{self, SearchResult};
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
 use crate::topology::Level;
-use crate::topology::gates::{SEARCH_FROM, TERM_SCORES_FROM};
 
 wire_struct! {
     pub struct Envelope<'a> {
@@ -17,39 +16,17 @@ wire_struct! {
 
 wire_enum! {
     pub enum Task<'a> {
-        /// The part is the shard's [`Statistics`].
-        Statistics = 1,
-        /// The part is a count, followed by hits, rows or groups. `statistics` is empty unless scores matter.
-        Results { statistics: &'a [u8] } = 2,
-        /// The part is the shard's [`IndexCounts`](super::IndexCounts).
-        Counts = 3,
+        // 1 to 3 are retired.
         /// The part has the distinct tags of a field.
         Tags { field: u32 } = 4,
         /// The part has the slots that may have further documents, and then a batch of keys.
         Keys = 5,
-        /// Like `Statistics` and `Results`, by the rules of a later feature level than the first with search.
-        StatisticsAt { level: Level } = 6,
-        ResultsAt { level: Level, statistics: &'a [u8] } = 7,
-        /// Like `Counts`, followed by the shard's [`IndexHealth`](super::IndexHealth).
+        /// The part is the shard's [`Statistics`]. `level` is the cluster's feature level, by whose rules the request is read.
+        Statistics { level: Level } = 6,
+        /// The part is a count, followed by hits, rows or groups. `statistics` is empty unless scores matter.
+        Results { level: Level, statistics: &'a [u8] } = 7,
+        /// The part is the shard's [`IndexCounts`](super::IndexCounts), followed by its [`IndexHealth`](super::IndexHealth).
         Health = 8,
-    }
-}
-
-impl<'a> Task<'a> {
-    pub fn statistics(level: Level) -> Self {
-        if level >= TERM_SCORES_FROM { Self::StatisticsAt { level } } else { Self::Statistics }
-    }
-
-    pub fn results(level: Level, statistics: &'a [u8]) -> Self {
-        if level >= TERM_SCORES_FROM { Self::ResultsAt { level, statistics } } else { Self::Results { statistics } }
-    }
-
-    /// The feature level by whose rules the proxy has read the request.
-    pub const fn level(self) -> Level {
-        match self {
-            Self::StatisticsAt { level } | Self::ResultsAt { level, .. } => level,
-            _ => SEARCH_FROM,
-        }
     }
 }
 

@@ -34,13 +34,7 @@ fn options_that_would_change_results_are_refused() {
 fn input_is_accepted_up_to_each_limit_and_refused_beyond_it() {
     let definition = define("SCHEMA t TEXT g TAG").unwrap();
     let plan = |words: &[&str]| {
-        Plan::parse(
-            &Vec::from_iter(words.iter().map(|it| it.as_bytes())),
-            true,
-            &definition,
-            crate::topology::Level::NEWEST,
-        )
-        .map(drop)
+        Plan::parse(&Vec::from_iter(words.iter().map(|it| it.as_bytes())), true, &definition).map(drop)
     };
     let nested = |depth| format!("{}1{}", "(".repeat(depth), ")".repeat(depth));
     let check = |most: usize, parse: &dyn Fn(usize) -> SearchResult| {

@@ -15,7 +15,7 @@ use crate::topology::assignment::assign_keeping;
 use crate::topology::compact::CompactSort;
 use crate::topology::config::Risk;
 use crate::topology::config::SCRIPT_STEPS_DEFAULT;
-use crate::topology::gates::DATABASES_FROM;
+use crate::topology::history::DATABASES_FROM;
 use crate::topology::placement::FirstMembers;
 use crate::topology::{
     Catalog, Database, NodeName, NodeRecord, ReplicaRecord, ShardConfig, ShardId, ShardName, ShardSettings,
@@ -24,7 +24,7 @@ use crate::topology::{
 
 impl Catalog {
     pub(super) fn accept(&mut self, wanted: &ShardsConfig, shards: &[ShardConfig]) {
-        let is_forced = wanted.confirms(Risk::OverLimit, self.version, self.level);
+        let is_forced = wanted.confirms(Risk::OverLimit, self.version);
         let kind = if is_forced { MoveKind::Forced } else { MoveKind::Edit };
         self.plan_moves(kind, |catalog| catalog.adopt_file(wanted, shards));
     }

@@ -4,8 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::topology::compact::CompactSort;
-use crate::topology::gates::{BACKUP_RECORDS_FROM, REFUSED_BACKUPS_FROM};
-use crate::topology::{Catalog, CatalogOutcome, Level};
+use crate::topology::{Catalog, CatalogOutcome};
 
 /// The most continuous backups of one cluster. Of the one-off backups, only the newest is recorded.
 pub const BACKUPS_MAX: usize = 16;
@@ -52,13 +51,6 @@ pub enum BackupChange {
     Retire { destination: String },
     /// Records or lifts a refusal.
     Refuse { backup: RefusedBackup, is_refused: bool },
-}
-
-impl BackupChange {
-    /// The feature level that it needs.
-    pub const fn level(&self) -> Level {
-        if matches!(self, Self::Refuse { .. }) { REFUSED_BACKUPS_FROM } else { BACKUP_RECORDS_FROM }
-    }
 }
 
 impl Catalog {

@@ -15,7 +15,7 @@ use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
 use super::slots::{SlotChange, SlotPremise};
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
-use crate::topology::gates::CONFIRMATIONS_FROM;
+use crate::topology::history::CONFIRMATIONS_FROM;
 use crate::topology::placement::{Avoidance, FirstMembers};
 use crate::topology::{
     Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
@@ -84,8 +84,7 @@ pub enum CatalogCommand {
     /// Makes links on loopback need the secret, if a user has a password. The proposer must verify that all connected processes have the
     /// secret. Requires feature level 9.
     GuardLoopback,
-    /// Raises the cluster's feature level. The proposer must verify that all processes support it. The first release does not know this
-    /// command and stops when it reaches it.
+    /// Raises the cluster's feature level. The proposer must verify that all processes support it.
     Raise {
         level: Level,
         /// The version of the `shards.toml` whose nodes were checked.
@@ -190,8 +189,7 @@ impl Catalog {
         }
     }
 
-    /// The refusal of a file that needs a higher feature level. A leader must not log such a file: an older release does not check the
-    /// names in a user's rules, so its replicas would accept what the others refuse.
+    /// The refusal of a file that needs a higher feature level.
     pub fn lacks_level_for(&self, wanted: &ShardsConfig) -> Option<String> {
         (wanted.level > self.level).then(|| {
             format!(
@@ -206,7 +204,7 @@ impl Catalog {
     fn apply_file(&mut self, wanted: &ShardsConfig, judged_by: Level, first: &FirstMembers) -> CatalogOutcome {
         let version = self.version;
         let refused = |reason| CatalogOutcome::Refused { version, reason };
-        // An older leader may have logged a file that it cannot parse. Its release rejects that file, so all replicas must.
+        // An old log may hold a file that its release could not parse, and so refused.
         if let Some(reason) = self.lacks_level_for(wanted) {
             return refused(reason);
         }
@@ -257,13 +255,12 @@ impl Catalog {
         registered.peek().is_some() && registered.all(|(name, _)| wanted.node(name).is_none())
     }
 
-    /// Why a newer file is refused, if it removes the need for a credential without confirming that. Below `CONFIRMATIONS_FROM`, apply
-    /// must accept such a file as older releases do, so proposers check this.
+    /// Why a newer file is refused, if it removes the need for a credential without confirming that.
     pub fn unconfirmed_opening(&self, wanted: &ShardsConfig) -> Option<String> {
-        if wanted.version <= self.version || wanted.confirms(Risk::Open, self.version, self.level) {
+        if wanted.version <= self.version || wanted.confirms(Risk::Open, self.version) {
             return None;
         }
-        let (users, line) = (self.users()?, Risk::Open.line(wanted.version, self.level));
+        let (users, line) = (self.users()?, Risk::Open.line(wanted.version));
         unconfirmed_opening((&users, self.access), (&wanted.users, wanted.access), REDO_ON_ACCEPTED, &line)
     }
 

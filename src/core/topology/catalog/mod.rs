@@ -200,7 +200,8 @@ pub struct Catalog {
     /// The step limit of scripts, unless it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script_steps: Option<u32>,
-    /// The cluster's feature level. All processes support it, and it determines what may be logged, sent and stored.
+    /// The cluster's feature level. All processes support it, and it determines what may be logged, sent and stored. It is below
+    /// [the one served](Level::served) until the leader has raised the catalog of an old release.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
     /// The revision at which the feature level was last raised.
@@ -440,6 +441,12 @@ impl Catalog {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether no key may be evicted yet. The cluster has counted prices so far, and its nodes, which count footprints, may be over their
+    /// limits through no fault of its clients.
+    pub fn pauses_eviction(&self) -> bool {
+        self.level < super::history::FOOTPRINTS_FROM && !crate::planted::is(crate::planted::Bug::EvictsBeforeRaise)
     }
 
     /// Parses the accepted `shards.toml`. Returns `None` if it is invalid under this release's rules.

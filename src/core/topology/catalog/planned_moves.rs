@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use crate::planted::{self, Bug};
 use crate::topology::config::Risk;
-use crate::topology::gates::PLANNED_MOVES_FROM;
+use crate::topology::history::PLANNED_MOVES_FROM;
 use crate::topology::{ShardId, Slot};
 
 /// Who has asked for a move. That decides what it may do when its target lacks room.
@@ -51,7 +51,7 @@ impl Catalog {
             let earlier = self.version.saturating_sub(1);
             if self.autopilot.moved_slots_at == Some(self.version) {
                 MoveKind::Balancing
-            } else if self.accepted().is_some_and(|it| it.confirms(Risk::OverLimit, earlier, self.level)) {
+            } else if self.accepted().is_some_and(|it| it.confirms(Risk::OverLimit, earlier)) {
                 MoveKind::Forced
             } else {
                 MoveKind::Edit

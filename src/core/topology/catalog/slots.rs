@@ -11,7 +11,7 @@ use super::planned_moves::MoveKind;
 use crate::planted::{self, Bug};
 use crate::topology::assignment::TargetRange;
 use crate::topology::config::{PlacementConfig, check_name};
-use crate::topology::gates::MOVE_ROOM_FROM;
+use crate::topology::history::MOVE_ROOM_FROM;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, NodeName, SLOT_COUNT, ShardId, ShardName, ShardSettings,
 };

@@ -9,7 +9,7 @@ use super::parse::{Keys, Reader, Section, shown};
 use super::placement::ValidNodes;
 use super::{NODE_WEIGHT_MAX, NODES_MAX, NodeConfig};
 use crate::topology::balance::Weigh;
-use crate::topology::gates::PLACEMENT_FROM;
+use crate::topology::history::PLACEMENT_FROM;
 
 const BALANCE_KEYS: Keys = Keys { first: &["auto", "weigh"], later: &[("leader_zones", PLACEMENT_FROM)] };
 

@@ -6,8 +6,6 @@
 use super::edit::{EditError, rewritten};
 use super::parse::{Reader, Section};
 use super::{AccessConfig, ClientPolicy, DEFAULT_USER, ShardsConfig, UserList};
-use crate::topology::Level;
-use crate::topology::gates::CONFIRMATIONS_FROM;
 
 /// An edit that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,29 +24,17 @@ impl Risk {
         }
     }
 
-    /// The line that confirms `version` at this feature level.
-    pub fn line(self, version: u64, level: Level) -> String {
-        format!("{}{} = {version}", if level < CONFIRMATIONS_FROM { "# " } else { "" }, self.key())
+    /// The line that confirms `version`.
+    pub fn line(self, version: u64) -> String {
+        format!("{} = {version}", self.key())
     }
 
     /// Adds that line to the text of an edit that follows version `accepted`.
-    pub fn confirm(self, text: &str, version: u64, accepted: u64, level: Level) -> Result<String, EditError> {
-        if level >= CONFIRMATIONS_FROM {
-            return rewritten(text, version, accepted, |document| {
-                document.set_number(self.key(), version);
-                Ok(())
-            });
-        }
-        let kept: String = text.split_inclusive('\n').filter(|line| self.in_comment(line).is_none()).collect();
-        let end = if text.contains("\r\n") { "\r\n" } else { "\n" };
-        let gap = if kept.ends_with('\n') { "" } else { end };
-        Ok(format!("{kept}{gap}{}{end}", self.line(version, level)))
-    }
-
-    /// The version that a line confirms in the form of a comment.
-    fn in_comment(self, line: &str) -> Option<u64> {
-        let (key, version) = line.trim().strip_prefix('#')?.split_once('=')?;
-        version.trim().parse().ok().filter(|_| key.trim() == self.key())
+    pub fn confirm(self, text: &str, version: u64, accepted: u64) -> Result<String, EditError> {
+        rewritten(text, version, accepted, |document| {
+            document.set_number(self.key(), version);
+            Ok(())
+        })
     }
 }
 
@@ -70,11 +56,9 @@ impl Confirmations {
 }
 
 impl ShardsConfig {
-    /// Whether the file confirms the risk to a cluster with this accepted version and feature level.
-    pub fn confirms(&self, risk: Risk, accepted: u64, level: Level) -> bool {
-        let mut comments = self.text.lines().filter_map(|line| risk.in_comment(line));
+    /// Whether the file confirms the risk to a cluster with this accepted version.
+    pub const fn confirms(&self, risk: Risk, accepted: u64) -> bool {
         self.confirmations.covers(risk, accepted)
-            || (level < CONFIRMATIONS_FROM && comments.any(|version| accepted < version && version <= self.version))
     }
 }
 
@@ -149,6 +133,7 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topology::Level;
     use crate::topology::{Catalog, CatalogOutcome, ClusterId, GroupsConfig, ShardsFile, plan::Plan};
 
     const NODES: &str = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
@@ -192,34 +177,30 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_counts_once_at_every_level() {
-        for level in [Level(1), Level::NEWEST] {
-            let mut catalog = Catalog::found(ClusterId(1), 0, &file("version = 2", CLOSED), &Default::default());
-            catalog.level = level;
-            let refusal =
-                |catalog: &Catalog, text: &str| match Plan::of(catalog, &ShardsConfig::parse(text, "f").unwrap())
-                    .outcome
-                {
-                    CatalogOutcome::Refused { reason, .. } => Some(reason),
-                    _ => None,
-                };
-            let open = file("version = 3", "");
-            let reason = refusal(&catalog, &open.text).unwrap();
-            assert!(reason.contains("show --output") && reason.contains(&Risk::Open.line(3, level)), "{reason}");
-            assert_eq!(catalog.after(&open).is_some(), level < CONFIRMATIONS_FROM, "0.2.0 must decide alike");
+    fn a_confirmation_counts_once() {
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file("version = 2", CLOSED), &Default::default());
+        catalog.level = Level::OLDEST;
+        let refusal =
+            |catalog: &Catalog, text: &str| match Plan::of(catalog, &ShardsConfig::parse(text, "f").unwrap()).outcome {
+                CatalogOutcome::Refused { reason, .. } => Some(reason),
+                _ => None,
+            };
+        let open = file("version = 3", "");
+        let reason = refusal(&catalog, &open.text).unwrap();
+        assert!(reason.contains("show --output") && reason.contains(&Risk::Open.line(3)), "{reason}");
+        assert!(catalog.after(&open).is_none());
+        let replaying = Catalog { level: Level(1), ..catalog.clone() };
+        assert!(replaying.after(&open).is_some(), "an old entry is applied as it was");
 
-            for head in ["base = 2", "# confirm_open = 4", "# confirm_over_limit = 3"] {
-                assert!(refusal(&catalog, &file(&format!("version = 3\n{head}"), "").text).is_some(), "{head}");
-            }
-            let commented = file("version = 3\n# confirm_open = 3", "");
-            assert_eq!(refusal(&catalog, &commented.text).is_none(), level < CONFIRMATIONS_FROM);
-
-            let confirmed = Risk::Open.confirm(&open.text, 3, 2, level).unwrap();
-            assert_eq!(refusal(&catalog, &confirmed), None);
-            let opened = catalog.after(&ShardsConfig::parse(&confirmed, "f").unwrap()).unwrap();
-            let closed = opened.after(&file("version = 4", CLOSED)).unwrap();
-            assert!(refusal(&closed, &confirmed.replace("version = 3", "version = 5")).is_some());
+        for head in ["base = 2", "# confirm_open = 3", "confirm_over_limit = 3"] {
+            assert!(refusal(&catalog, &file(&format!("version = 3\n{head}"), "").text).is_some(), "{head}");
         }
+
+        let confirmed = Risk::Open.confirm(&open.text, 3, 2).unwrap();
+        assert_eq!(refusal(&catalog, &confirmed), None);
+        let opened = catalog.after(&ShardsConfig::parse(&confirmed, "f").unwrap()).unwrap();
+        let closed = opened.after(&file("version = 4", CLOSED)).unwrap();
+        assert!(refusal(&closed, &confirmed.replace("version = 3", "version = 5")).is_some());
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::topology::assignment::apportion;
 use crate::topology::compact::CompactSort;
-use crate::topology::{HostPort, Level, SLOT_COUNT, ShardName};
+use crate::topology::{HostPort, SLOT_COUNT, ShardName};
 
 /// The maximum number of servers in a group, and of sentinels.
 pub const SERVERS_MAX: usize = 16;
@@ -290,7 +290,7 @@ impl GroupsConfig {
         if let Some(base) = self.base.filter(|base| *base != current.version) {
             return Err(format!("it was made from version {base}, and version {} is in use: {REDO}", current.version));
         }
-        let line = Risk::Open.line(self.version, Level::NEWEST);
+        let line = Risk::Open.line(self.version);
         if !self.confirmations.covers(Risk::Open, current.version)
             && let Some(reason) =
                 unconfirmed_opening((&current.users, current.access), (&self.users, self.access), REDO, &line)

@@ -6,7 +6,7 @@ use toml::de::DeValue;
 
 use super::ShardsConfig;
 use super::parse::{Keys, Reader, Section, shown};
-use crate::topology::gates::DISK_FROM;
+use crate::topology::history::DISK_FROM;
 
 const MEMORY_KEYS: Keys = Keys { first: &["limit", "policy"], later: &[("disk", DISK_FROM)] };
 

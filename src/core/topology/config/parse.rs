@@ -18,7 +18,7 @@ use super::{
     CATALOG_NAME, ConfigError, FILE_BYTES_MAX, LineColumn, NODES_MAX, NodeConfig, PlacementConfig, REPLICAS_MAX,
     SHARDS_MAX, ShardConfig, ShardSettings, ShardsConfig, ShardsFile, WEIGHT_MAX, check_name,
 };
-use crate::topology::gates::{
+use crate::topology::history::{
     CONFIG_ACCESS_FROM, CONFIG_MEMORY_FROM, CONFIRMATIONS_FROM, DATABASES_FROM, PLACEMENT_FROM, SCRIPT_LIMIT_FROM,
 };
 use crate::topology::{HostPort, Level, NodeName, ShardName};

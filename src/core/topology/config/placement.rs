@@ -6,7 +6,7 @@ use super::memory::parse_disk_bytes;
 use super::parse::{Keys, Reader, Section, shown};
 use super::{NODE_WEIGHT_MAX, NodeConfig, REPLICAS_MAX, REPLICAS_SAFE, SHARDS_MAX, ShardsConfig};
 use crate::topology::flag_values::duration;
-use crate::topology::gates::MEASURED_SLOTS_FROM;
+use crate::topology::history::MEASURED_SLOTS_FROM;
 
 pub(super) const REPAIR_AFTER_MS_DEFAULT: u64 = 600_000;
 const REPAIR_AFTER_MS_MIN: u64 = 60_000;

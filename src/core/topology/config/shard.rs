@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::parse::Keys;
-use crate::topology::gates::PLACEMENT_FROM;
+use crate::topology::history::PLACEMENT_FROM;
 
 pub(super) const SHARD_KEYS: Keys =
     Keys { first: &["name", "nodes", "weight", "kind"], later: &[("replicas", PLACEMENT_FROM)] };

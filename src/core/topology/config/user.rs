@@ -4,7 +4,7 @@
 
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{ClientPolicy, LineColumn, ShardsFile};
-use crate::topology::gates::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM, SEARCH_FROM};
+use crate::topology::history::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM, SEARCH_FROM};
 use crate::topology::rules::UserRules;
 
 /// The user of a client that has not authenticated.
@@ -155,7 +155,7 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use crate::topology::ShardsConfig;
-    use crate::topology::gates::MODULE_TYPES_FROM;
+    use crate::topology::history::MODULE_TYPES_FROM;
 
     #[test]
     fn new_names_in_rules_need_their_feature_level() {

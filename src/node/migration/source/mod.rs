@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::pace::Bucket;
 use super::plan::MovePlan;
 use super::progress::{Stall, TransferStats};
-use super::{MoveAction, MoveOptions, encoded, reserves_room};
+use super::{MoveAction, MoveOptions, encoded};
 use crate::keyspace::{DataSize, Keyspace, Step};
 use crate::net::Moment;
 use crate::protocol::internal::control::{MoveDirection, MovesReport, StallReport};
@@ -21,7 +21,6 @@ use crate::protocol::internal::migration::{ReserveKind, RoomAnswer};
 use crate::protocol::prose::size;
 use crate::topology::catalog::planned_moves::MoveKind;
 use crate::topology::compact::CompactSort;
-use crate::topology::gates::PLANNED_MOVES_FROM;
 use crate::topology::{Catalog, MoveId, ReplicaId, ShardId, Slot, SlotLocation};
 pub use ahead::{ExportPieces, ExportPosition};
 use attempt::Attempt;
@@ -309,10 +308,6 @@ impl Source {
     ) -> bool {
         let bytes = size_of(context.keyspace, slots.iter().copied()).bytes;
         let kind = self.plan.kind_of(slots[0]);
-        if !reserves_room(context.catalog, kind == Some(MoveKind::Forced)) {
-            self.claims.entry(to).and_modify(|claim| *claim = RoomClaim::default());
-            return true;
-        }
         if bytes == 0 {
             return true;
         }
@@ -321,7 +316,7 @@ impl Source {
         if let Admission::Ask(inquiry) = admission {
             let kind = match kind {
                 Some(MoveKind::Forced) => ReserveKind::Forced,
-                Some(MoveKind::Edit) if context.catalog.level >= PLANNED_MOVES_FROM => ReserveKind::Evicting,
+                Some(MoveKind::Edit) => ReserveKind::Evicting,
                 _ => ReserveKind::Ordinary,
             };
             self.reserve(to, Inquiry { kind, ..inquiry }, context, actions);
@@ -334,9 +329,8 @@ impl Source {
         // A frozen batch may have arrived, and then the node counts it twice.
         let is_arriving = self.attempts.values().any(|attempt| attempt.to() == to && attempt.is_frozen());
         if !is_arriving {
-            let needs_no_room = |slot| !reserves_room(catalog, self.plan.kind_of(slot) == Some(MoveKind::Forced));
             let copies = self.attempts.values_mut().filter(|attempt| attempt.to() == to && attempt.size().bytes > 0);
-            for attempt in copies.filter(|attempt| !attempt.slots().any(needs_no_room)) {
+            for attempt in copies {
                 tracing::info!(to = %catalog.label_of(to), "a batch of slots is given up, because its target no longer has room");
                 attempt.lose_room();
             }
@@ -357,14 +351,13 @@ impl Source {
     /// Called periodically: renews the room of the batches in flight, and releases that of finished moves.
     pub fn renew_claims(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) {
         // An earlier leader may have started them.
-        for attempt in self.attempts.values().filter(|_| reserves_room(context.catalog, false)) {
+        for attempt in self.attempts.values() {
             self.claims.entry(attempt.to()).or_default();
         }
         for (to, _) in self.claims.iter().filter(|(_, claim)| !claim.is_asking(context.now)) {
             let starting = self.starting.iter().filter(|it| it.0 == *to).flat_map(|it| it.1.iter().copied());
             let mut slots = self.attempts.values().filter(|it| it.to() == *to).flat_map(Attempt::slots).chain(starting);
-            let is_forced = reserves_room(context.catalog, true)
-                && slots.any(|slot| self.plan.kind_of(slot) == Some(MoveKind::Forced));
+            let is_forced = slots.any(|slot| self.plan.kind_of(slot) == Some(MoveKind::Forced));
             let kind = if is_forced { ReserveKind::Forced } else { ReserveKind::Ordinary };
             self.reserve(*to, Inquiry { kind, ..Inquiry::default() }, context, actions);
         }

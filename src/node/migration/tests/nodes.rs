@@ -23,8 +23,8 @@ use crate::protocol::internal::request_kind::{Named, ReadKind, RequestKind, Writ
 use crate::protocol::resp::request::write_array;
 use crate::topology::assignment::TargetRange;
 use crate::topology::{
-    Catalog, ClusterId, Epoch, Level, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, Selection, SessionId,
-    ShardId, ShardsConfig, Slot, SlotLocation, SlotRange, WriteId,
+    Catalog, ClusterId, Epoch, LogIndex, LogTime, NodeName, ReplicaId, SLOT_COUNT, Selection, SessionId, ShardId,
+    ShardsConfig, Slot, SlotLocation, SlotRange, WriteId,
 };
 
 pub(super) const A: ShardId = ShardId(1);
@@ -165,7 +165,7 @@ impl Nodes {
             engine.add_replica(Replica::new(shard, id, group, Machine::Data(keyspace.into()), 0));
         }
         for other in (0..NODES).filter(|other| *other != node) {
-            engine.peer_connected(&name(other), Level::FIRST, false);
+            engine.peer_connected(&name(other), false);
         }
         engine
     }

@@ -173,7 +173,7 @@ fn a_shard_that_waits_for_its_share_of_the_rate_is_not_taken_for_dead() {
 #[test]
 fn a_confirmed_edit_skips_the_wait_for_room_but_the_autopilots_later_moves_do_not() {
     use crate::topology::Level;
-    for (moved_slots_at, level) in [(None, Level(7)), (None, Level::NEWEST), (Some(1), Level::NEWEST)] {
+    for (moved_slots_at, level) in [(None, Level::OLDEST), (None, Level::NEWEST), (Some(1), Level::NEWEST)] {
         let mut catalog = catalog(1);
         catalog.level = level;
         catalog.config_text.insert_str(0, "confirm_over_limit = 1\n");
@@ -181,7 +181,7 @@ fn a_confirmed_edit_skips_the_wait_for_room_but_the_autopilots_later_moves_do_no
         let mut shard = shard_that_gives_to(1);
         let slot = Slot::new(0).unwrap();
         fill(&mut shard, slot, 100_000);
-        // From feature level 8, a forced move asks for memory alone.
+        // A forced move asks for memory alone.
         let hears = |message: &MoveMessage<'_>| {
             !matches!(message.body, MoveBody::Reserve { kind: ReserveKind::Ordinary | ReserveKind::Evicting, .. })
         };

@@ -13,7 +13,6 @@ use crate::node::replica::{Replica, Turn};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::reports::poison::{EntryPlace, PoisonRecord, PoisonReport, PoisonStage};
 use crate::topology::ShardId;
-use crate::topology::gates::POISON_RECORDS_FROM;
 
 impl Replica {
     /// Stops after a panic in the first part of the backlog, and discards the state. The replica keeps its log and its vote.
@@ -134,20 +133,17 @@ impl Replica {
             tracing::info!(%shard, replica = %id, "the replica has got past entry {}", entry.place.label(shard));
             actions.push(EngineAction::StatusChanged);
         }
-        if self.log.quarantine().is_unsaved() && self.log.level() >= POISON_RECORDS_FROM {
+        if self.log.quarantine().is_unsaved() {
             let record = self.log.quarantine_mut().take_record(id);
             actions.push(NodeAction::SavePoison { shard, record }.into());
         }
     }
 
     /// Cuts the replica off from its group for good, because a recovery is about to replace the shard. Returns the record to store.
-    pub fn seal(&mut self) -> Result<PoisonRecord, &'static str> {
-        if self.log.level() < POISON_RECORDS_FROM {
-            return Err("it has not reached the cluster's feature level");
-        }
+    pub fn seal(&mut self) -> PoisonRecord {
         let id = self.id();
         self.log.seal();
-        Ok(self.log.quarantine_mut().take_record(id))
+        self.log.quarantine_mut().take_record(id)
     }
 
     /// Like `seal`, for a replica whose history is not its group's. Returns `None` if a seal is not possible, or not enough: a node
@@ -157,7 +153,7 @@ impl Replica {
             return None;
         }
         self.log.quarantine_mut().note_other_history();
-        self.seal().ok()
+        Some(self.seal())
     }
 
     /// What operators are told about its poison entry or its seal.

@@ -23,7 +23,6 @@ use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::identity::{CancelHow, Identity};
-use crate::topology::gates::DETACHING_FROM;
 use crate::topology::{LogIndex, SlotLocation, WriteId};
 
 /// How long a waiter that is not detached may be without a connection before it is cancelled.
@@ -65,8 +64,9 @@ impl Blocked {
 
     /// Whether there is no request and no connection to watch.
     pub fn is_idle(&self, log: &AppliedLog) -> bool {
-        let detaches = || log.led_keyspace().is_some() && log.entry_level() >= DETACHING_FROM;
-        self.requests.is_empty() && self.returning.is_empty() && (self.links.is_idle(log.group().term()) || !detaches())
+        self.requests.is_empty()
+            && self.returning.is_empty()
+            && (self.links.is_idle(log.group().term()) || log.led_keyspace().is_none())
     }
 
     /// Records a blocked request's ticket. Returns its previous ticket if the request is a retry.
@@ -186,7 +186,7 @@ impl Blocked {
     /// On a leader: holds back the resent request of a waiter without a ticket, until the other such waiters have returned too. Returns
     /// whether it was held back.
     pub fn gather_returning(&mut self, id: WriteId, request: &Incoming<'_>, cx: &mut Context<'_, '_>) -> bool {
-        let is_away = self.requests.get(&id).is_some_and(Request::is_away) && cx.log.entry_level() >= DETACHING_FROM;
+        let is_away = self.requests.get(&id).is_some_and(Request::is_away);
         let Some(place) = cx.log.keyspace().filter(|_| is_away).and_then(|keyspace| keyspace.waiter_place(id)) else {
             return false;
         };
@@ -230,7 +230,7 @@ impl Blocked {
     /// after them, since they may include blocking commands from the same connection.
     pub fn detach_unheld(&mut self, log: &mut AppliedLog, proposals: &mut Proposals, turn: &Turn<'_>) {
         let level = log.entry_level();
-        let Some(keyspace) = log.keyspace().filter(|_| level >= DETACHING_FROM) else { return };
+        let Some(keyspace) = log.keyspace() else { return };
         // Do not advance log time: the first entry that does determines how long task leases were paused.
         let (time, term) = (keyspace.log_time(), log.group().term());
         for link in self.links.due(term, turn.now, &*turn.answers) {

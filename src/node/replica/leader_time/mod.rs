@@ -6,7 +6,7 @@
 //! clock, after a wrong wall clock is corrected. The leader then logs the offset ([`distance_to_log`]), so that dates can be told from
 //! durations, and slews log time by 1% until the two agree again.
 //!
-//! Below the feature [level](Level) that introduced this, log time is the leader's wall clock, capped at elapsed time plus one second.
+//! A state of the first feature [level](Level) may have a stale log time, so no estimate rests on it.
 //!
 //! An imported slot can make log time jump. Every replica shifts its clock by as much, so one that applies the import
 //! late loses no time. Expiries are stored in log time. Correcting one that was set under a wrong clock would need a
@@ -17,12 +17,10 @@ mod votes;
 use std::time::Duration;
 
 use crate::net::Moment;
-use crate::topology::gates::ELAPSED_TIME_FROM;
+use crate::topology::history::ELAPSED_TIME_FROM;
 use crate::topology::{Level, LogTime};
 pub use votes::VotedTime;
 
-/// Below that feature level: how far the leader's clock may run ahead of elapsed monotonic time.
-const AHEAD_MAX: Duration = Duration::from_secs(1);
 /// The maximum slew rate: log time deviates from the monotonic clock by at most one part in this many.
 const BEND_PARTS: u32 = 100;
 /// An observed timestamp is kept for at least this long, and for at most twice as long while newer ones arrive.
@@ -46,19 +44,13 @@ pub fn counts_elapsed(level: Level) -> bool {
 pub struct LeaderTime {
     since: Moment,
     anchor: Duration,
-    is_elapsed: bool,
     is_provisional: bool,
 }
 
 impl LeaderTime {
-    /// Starts a clock at `now` that follows the wall clock, as in the first release.
-    pub fn of_wall_clock(now: Moment, wall: LogTime, last: LogTime) -> Self {
-        Self { since: now, anchor: Duration::from_millis(wall.max(last).0), is_elapsed: false, is_provisional: false }
-    }
-
     /// Starts a clock that counts elapsed time, from log time `time` at `now`.
     pub const fn of_elapsed_time(now: Moment, time: LogTime) -> Self {
-        Self { since: now, anchor: Duration::from_millis(time.0), is_elapsed: true, is_provisional: false }
+        Self { since: now, anchor: Duration::from_millis(time.0), is_provisional: false }
     }
 
     /// Starts a provisional clock for a shard that never had a slot. Its first slot sets log time; see [`settle`](Self::settle).
@@ -80,32 +72,18 @@ impl LeaderTime {
 
     /// Follows a jump of log time.
     pub fn shift(&mut self, by_ms: u64) {
-        if self.is_elapsed {
-            self.anchor += Duration::from_millis(by_ms);
-        }
-    }
-
-    /// Whether it counts elapsed time.
-    pub const fn is_elapsed(&self) -> bool {
-        self.is_elapsed
+        self.anchor += Duration::from_millis(by_ms);
     }
 
     /// The time for an entry proposed now.
     pub fn at(&self, now: Moment, wall: LogTime, last: LogTime) -> LogTime {
-        let time = if self.is_elapsed {
-            self.bent(now, wall)
-        } else {
-            let limit = self.anchor + now.since(self.since) + AHEAD_MAX;
-            Duration::from_millis(wall.0).min(limit)
-        };
-        log_time(time).max(last)
+        log_time(self.bent(now, wall)).max(last)
     }
 
     /// Re-anchors the clock at `now`, so that the slew limit applies per second, no matter when the wall clock jumped.
     pub fn go_on(&mut self, now: Moment, wall: LogTime, last: LogTime) {
-        if self.is_elapsed {
-            (self.anchor, self.since) = (self.bent(now, wall).max(Duration::from_millis(last.0)), now);
-        }
+        self.anchor = self.bent(now, wall).max(Duration::from_millis(last.0));
+        self.since = now;
     }
 
     /// Elapsed time, slewed towards the wall clock.

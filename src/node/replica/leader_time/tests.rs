@@ -12,14 +12,6 @@ fn at(ms: u64) -> Moment {
 }
 
 #[test]
-fn r8_below_the_first_level_a_jump_of_the_wall_clock_is_held_to_elapsed_time() {
-    let time = LeaderTime::of_wall_clock(at(0), LogTime(10_000), LogTime(5_000));
-    assert_eq!(time.at(at(100), LogTime(10_100), LogTime(10_000)), LogTime(10_100));
-    assert_eq!(time.at(at(100), LogTime(3_600_000), LogTime(10_000)), LogTime(11_100), "forward");
-    assert_eq!(time.at(at(100), LogTime(1_000), LogTime(10_050)), LogTime(10_050), "back");
-}
-
-#[test]
 fn r8_log_time_counts_elapsed_time_when_the_wall_clock_is_set_right() {
     for (wall, tenth) in [(310_000, 10_101), (10_100, 10_100), (10_101, 10_101), (10, 10_099)] {
         let time = LeaderTime::of_elapsed_time(at(0), LogTime(10_000));

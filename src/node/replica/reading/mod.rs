@@ -29,7 +29,6 @@ use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::{is_read_call, may_have_calls};
-use crate::topology::gates::TERM_CHECKS_FROM;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// A replica counts as orphaned after this long without a leader. An election takes less.
@@ -286,9 +285,7 @@ impl ReadPath {
     #[cold]
     fn fork(&mut self, asked: ReadRequest<'_>, at: ReadAt, cx: &mut Context<'_, '_>) -> bool {
         let ReadRequest { body, covers, after_writes, ticket, deadline, .. } = asked;
-        // The rest of the entry may send invalidations ahead of the reply. A level-1 proxy would take the reply to include those changes.
-        let is_ambiguous = ticket.is_of_proxy() && cx.log.level().is_first() && cx.log.backlog().is_within_entry();
-        if self.slow.is_full() || is_ambiguous {
+        if self.slow.is_full() {
             return refuse_read(ticket, RefusalReason::Busy, cx);
         }
         // Its reply would be withheld.
@@ -391,11 +388,7 @@ impl ReadPath {
             return;
         }
         let Some(context) = self.waiting.next_request(now, log.group().reign()) else { return };
-        if log.level() >= TERM_CHECKS_FROM {
-            log.group_mut().read_index_by_term_checks(context, spares);
-        } else {
-            log.group_mut().read_index(context, spares);
-        }
+        log.group_mut().read_index_by_term_checks(context, spares);
     }
 
     /// Answers the reads whose index has been applied.
@@ -688,8 +681,8 @@ fn execute(
     read.ok_or(NotRead::Slow)
 }
 
-/// Whether the read is a script and the node's script budget is exhausted.
+/// Whether the state would answer by the rules of an old release, or the read is a script and the node's script budget is exhausted.
 #[inline]
 fn must_wait(log: &AppliedLog, request: &[u8]) -> bool {
-    !log.backlog().may_run_scripts() && may_have_calls(request)
+    log.is_unraised() || !log.backlog().may_run_scripts() && may_have_calls(request)
 }

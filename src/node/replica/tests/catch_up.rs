@@ -41,7 +41,7 @@ impl Story {
             story.work();
             assert_eq!(story.trio.reply(write), Some("+OK\r\n"));
         }
-        story.trio.engines[0].peer_connected(&name(AWAY), Level::NEWEST, false);
+        story.trio.engines[0].peer_connected(&name(AWAY), false);
         story
     }
 

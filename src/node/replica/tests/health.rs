@@ -81,7 +81,7 @@ fn answers(log: &AppliedLog, later: Moment) -> [(char, bool); 12] {
         ('H', log.health().is_readable()),
         ('I', log.intact_state().is_ok()),
         ('J', log.health().must_not_lead()),
-        ('K', log.health().may_relay(log.group().members(), log.entry_level())),
+        ('K', log.health().may_relay(log.group().members())),
         ('L', log.health().is_last_resort(log.group().members(), later)),
     ]
 }

@@ -179,7 +179,7 @@ impl Trio {
         engine.adopt_catalog(Arc::clone(&self.catalog));
         engine.add_replica(Replica::new(SHARD, id, group, Machine::Data(keyspace.into()), 0));
         for other in (0..3).filter(|other| *other != node) {
-            engine.peer_connected(&name(other), Level::NEWEST, self.reads.lease);
+            engine.peer_connected(&name(other), self.reads.lease);
         }
         engine
     }

@@ -1,4 +1,4 @@
-//! Entries and reads that panic or never end: the rules X1 to X4, and X6.
+//! Entries and reads that panic or never end: the rules X1 to X3, and X6.
 
 use super::forks::with_threshold;
 use super::*;
@@ -186,24 +186,12 @@ fn x6_sealed_replicas_elect_no_leader_although_their_retries_would_succeed() {
     let positions =
         |trio: &Trio| [0, 1, 2].map(|node| (trio.replica(node).applied(), trio.replica(node).group().term()));
     let before = positions(&trio);
-    (0..3).for_each(|node| assert!(trio.engines[node].replica_mut(SHARD).unwrap().seal().unwrap().is_sealed));
+    (0..3).for_each(|node| assert!(trio.engines[node].replica_mut(SHARD).unwrap().seal().is_sealed));
     failpoint::arm(None);
     trio.stalled_forks.clear();
     trio.ticks(4 * SECOND_TICKS);
     assert_eq!((positions(&trio), trio.leaders()), (before, vec![]));
     assert!(trio.replica(0).poison_report().unwrap().has_state);
-}
-
-#[test]
-fn x4_nothing_is_recorded_below_feature_level_4() {
-    let mut trio = Trio::led(second(), true);
-    failpoint::arm(Some("panic:bad"));
-    trio.write(0, "bad");
-    trio.ticks(2);
-    assert_eq!((trio.stages()[0], trio.saved_record(0)), (PoisonStage::Failed, None));
-    trio.engines[0].adopt_level(Level::NEWEST);
-    trio.ticks(2);
-    assert!(trio.saved_record(0).is_some());
 }
 
 #[test]

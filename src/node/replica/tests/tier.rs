@@ -67,7 +67,7 @@ impl Story {
     fn new(node: usize, slow_steps: u64, value: &str) -> Self {
         let (mut trio, mut memory) = (with_threshold(slow_steps), MemoryRecord::default());
         (memory.config.limit_bytes, memory.config.disk_bytes) = (1 << 30, 1 << 30);
-        trio.engines.iter().for_each(|engine| _ = engine.memory().configure(memory, (Revision(9), Level::NEWEST)));
+        trio.engines.iter().for_each(|engine| _ = engine.memory().configure(memory, Revision(9)));
         trio.stalled_forks.insert(node);
         let store = ReplicaStore::new(1, "/store".into(), Arc::new(ModelStore::default()));
         let mut story = Self { trio, node, store: Arc::clone(&store), jobs: Vec::new(), job_time: Duration::ZERO };

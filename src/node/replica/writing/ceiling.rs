@@ -12,9 +12,7 @@ use super::reply_wait::ReplyWait;
 use crate::keyspace::{Ceiling, Entry};
 use crate::node::limits::memory::{Headroom, Memory};
 use crate::node::replica::Context;
-use crate::protocol::internal::offer::Offer;
 use crate::topology::Term;
-use crate::topology::gates::{CEILINGS_FROM, GRANTS_FROM, OFFERS_FROM, SCARCITY_FROM};
 
 /// What a write may add to the shard besides the bytes of its request.
 const RECORD_BYTES: u64 = 64;
@@ -60,31 +58,26 @@ pub fn make_room(admission: &Admission, request_bytes: usize, cx: &mut Context<'
 
 #[inline(never)]
 fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
-    let Some(keyspace) = cx.log.keyspace().filter(|_| cx.log.entry_level() >= CEILINGS_FROM) else {
+    let Some(keyspace) = cx.log.keyspace() else {
         cx.proposals.ceiling().credit_bytes = u64::MAX;
         return;
     };
-    let has_grants = cx.log.entry_level() >= GRANTS_FROM;
     let group = cx.log.group();
     let own = cx.proposals.ceiling().last.filter(|(term, _)| *term == group.term());
     let current = own.map_or(keyspace.ceiling(), |(_, ceiling)| ceiling);
     let (ceiling, credit_bytes) = match admission.headroom() {
         Some(headroom) => {
             let unapplied_bytes = group.log_bytes(cx.log.applied(), group.last_index()) + cx.proposals.bytes() + bytes;
-            let headroom = if has_grants {
-                let raised = cx.proposals.ceiling().raised.as_ref().and_then(RaisedGrant::open_bytes);
-                let raised_bytes = raised.filter(|_| !headroom.is_full).unwrap_or(0);
-                Headroom { grant_bytes: headroom.grant_bytes.max(raised_bytes), ..headroom }
-            } else {
-                Headroom { grant_bytes: u64::MAX, is_full: false, ..headroom }
-            };
+            let raised = cx.proposals.ceiling().raised.as_ref().and_then(RaisedGrant::open_bytes);
+            let raised_bytes = raised.filter(|_| !headroom.is_full).unwrap_or(0);
+            let headroom = Headroom { grant_bytes: headroom.grant_bytes.max(raised_bytes), ..headroom };
             fit(current, keyspace.usage().bytes, unapplied_bytes, headroom)
         }
         None => (Ceiling::NONE, u64::MAX),
     };
-    let offer = offer_to_log(admission, cx);
-    let reply_bytes = cx.proposals.ceiling().reply_wait.reply_bytes(keyspace, offer, cx.log.entry_level());
-    let is_scarce = cx.log.entry_level() >= SCARCITY_FROM && admission.is_memory_scarce();
+    let offer = admission.offer();
+    let reply_bytes = cx.proposals.ceiling().reply_wait.reply_bytes(keyspace, offer);
+    let is_scarce = admission.is_memory_scarce();
     let ceiling = Ceiling { work: offer.work, reply_bytes, is_scarce, ..ceiling };
     // The unapplied part of the log may have a limit that an earlier leader has raised.
     if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
@@ -92,10 +85,6 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
         cx.proposals.ceiling().last = Some((group.term(), ceiling));
     }
     cx.proposals.ceiling().credit_bytes = credit_bytes;
-}
-
-fn offer_to_log(admission: &Admission, cx: &Context<'_, '_>) -> Offer {
-    if cx.log.entry_level() >= OFFERS_FROM { admission.offer() } else { Offer::UNLIMITED }
 }
 
 /// Returns `current` if it is close enough to the ceiling that the shard needs, or else that one. Also returns how many more bytes of
@@ -128,11 +117,10 @@ pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
         cx.proposals.ceiling().reply_wait = ReplyWait::default();
         return;
     };
-    let offer = offer_to_log(admission, cx);
-    let level = cx.log.entry_level();
+    let offer = admission.offer();
     let wait = &mut cx.proposals.ceiling().reply_wait;
     let had_excused = wait.excuses_any();
-    let must_drop = wait.review(keyspace, offer, level, cx.turn.now);
+    let must_drop = wait.review(keyspace, offer, cx.turn.now);
     let has_changed = keyspace.ceiling().work != offer.work || had_excused || wait.excuses_any();
     if has_changed || keyspace.is_memory_full() || admission.memory().is_full() || offer.stays_critical() {
         renew(admission, 0, cx);

@@ -36,8 +36,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
 use crate::reclaim::Reclaim;
-use crate::topology::gates::{CEILINGS_FROM, CRITICAL_NODES_FROM, GUARDS_FROM, NAMED_LIMITS_FROM};
-use crate::topology::{Level, LogTime, Slot};
+use crate::topology::{LogTime, Slot};
 
 /// A shorter blocking command has few keys.
 const WIDE_WAITER_BYTES: usize = 128;
@@ -130,8 +129,8 @@ impl Admission {
     }
 
     /// The shortage that the shard reports with its prepares.
-    pub fn shortage_of_prepares(&self, level: Level) -> Option<Shortage> {
-        let is_critical = self.offer.stays_critical() && level >= CRITICAL_NODES_FROM;
+    pub fn shortage_of_prepares(&self) -> Option<Shortage> {
+        let is_critical = self.offer.stays_critical();
         if is_critical && !planted::is(Bug::CriticalIgnored) { Some(Shortage::CriticalMemory) } else { self.shortage() }
     }
 
@@ -198,9 +197,6 @@ impl Admission {
                 return cx.refuse(ticket, RefusalReason::Busy);
             }
         }
-        if guard_of(kind).is_some() && cx.log.entry_level() < GUARDS_FROM {
-            return cx.refuse(ticket, RefusalReason::Busy);
-        }
         if self.room.room < Room::Enough
             && let Some(reason) = self.lacks_room_for(kind, body, cx.log, cx.turn.spans)
         {
@@ -212,11 +208,7 @@ impl Admission {
         {
             return cx.refuse(ticket, reason);
         }
-        let predicting = keyspace.filter(|_| cx.log.entry_level() < CEILINGS_FROM);
-        let growth = predicting
-            .map(|keyspace| memory::growth(&self.memory, keyspace, kind, head.selection, body, cx.turn.spans));
-        let growth = growth.unwrap_or_default();
-        if (self.memory.is_full_for(&growth) || self.offer.pressure == Pressure::Full)
+        if (self.memory.is_full() || self.offer.pressure == Pressure::Full)
             && may_reject(request, kind, cx.log)
             && memory::request_adds(kind, body, cx.turn.spans)
         {
@@ -271,7 +263,7 @@ impl Admission {
         ceiling::make_room(self, body.len(), cx);
         propose_guard(kind, head.slot, time, cx);
         let overhead_bytes = memory::key_overhead_bytes(&self.memory, kind, body, cx.turn.spans);
-        let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes, growth);
+        let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes);
         let waiting =
             |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)), permit: permit.transfer() });
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
@@ -295,8 +287,7 @@ impl Admission {
             cx.refuse(request.ticket, RefusalReason::Busy);
             return true;
         }
-        let is_bound_by_grant =
-            matches!(kind, WriteKind::Transaction(_)) && cx.log.entry_level() >= CRITICAL_NODES_FROM;
+        let is_bound_by_grant = matches!(kind, WriteKind::Transaction(_));
         let is_rejected = !is_bound_by_grant && may_reject(request, kind, cx.log);
         if is_rejected {
             reject(request, kind, SizeLimit::Memory, cx);
@@ -410,8 +401,7 @@ fn is_forgotten(kind: &WriteKind, time: LogTime, log: &AppliedLog) -> bool {
 pub fn reject_if_sure(request: &Incoming<'_>, kind: &WriteKind, limit: SizeLimit, cx: &mut Context<'_, '_>) -> bool {
     let is_sure = !kind.is_retried() && !was_taken(kind, cx.log);
     if is_sure {
-        let is_named = cx.log.entry_level() >= NAMED_LIMITS_FROM;
-        reject(request, kind, if is_named { limit } else { SizeLimit::Memory }, cx);
+        reject(request, kind, limit, cx);
     }
     is_sure
 }

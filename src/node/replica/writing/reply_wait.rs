@@ -7,12 +7,11 @@
 
 use std::time::Duration;
 
-use crate::keyspace::{Ceiling, Keyspace};
+use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
-use crate::protocol::internal::offer::{Offer, Pressure};
-use crate::topology::gates::KEPT_REPLIES_FROM;
-use crate::topology::{Level, WriteId};
+use crate::protocol::internal::offer::Offer;
+use crate::topology::WriteId;
 
 /// A proxy that acknowledges nothing for this long may be dead.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -27,11 +26,8 @@ pub struct ReplyWait {
 
 impl ReplyWait {
     /// The limit on replies that the ceiling should have.
-    pub fn reply_bytes(&mut self, keyspace: &Keyspace, offer: Offer, level: Level) -> u64 {
-        let bytes = offer.reply_bytes.saturating_add(*self.excused(keyspace, offer));
-        // An older release would evict replies that a higher ceiling makes this one keep.
-        let is_capped = level < KEPT_REPLIES_FROM && bytes != u64::MAX;
-        if is_capped { bytes.min(Ceiling::OFFERED_REPLY_BYTES_MAX) } else { bytes }
+    pub fn reply_bytes(&mut self, keyspace: &Keyspace, offer: Offer) -> u64 {
+        offer.reply_bytes.saturating_add(*self.excused(keyspace, offer))
     }
 
     /// Whether the ceiling exceeds the members' offer.
@@ -49,11 +45,9 @@ impl ReplyWait {
     }
 
     /// Follows the replies. Returns whether it is time to drop some.
-    pub fn review(&mut self, keyspace: &Keyspace, offer: Offer, level: Level, now: Moment) -> bool {
-        // A member of an older release does not say when it is critical.
-        let may_be_critical = offer.is_critical || level < KEPT_REPLIES_FROM && offer.pressure > Pressure::None;
+    pub fn review(&mut self, keyspace: &Keyspace, offer: Offer, now: Moment) -> bool {
         // Without a plan, a node never becomes critical, so nothing else would bound the replies.
-        let may_excuse = offer.work.is_set() && !may_be_critical && !planted::is(Bug::RepliesNeverExcused);
+        let may_excuse = offer.work.is_set() && !offer.is_critical && !planted::is(Bug::RepliesNeverExcused);
         let bytes = keyspace.reply_cache_usage().transient_bytes;
         let excused_bytes = self.excused(keyspace, offer);
         *excused_bytes = if may_excuse && bytes > offer.reply_bytes / 2 { bytes.min(*excused_bytes) } else { 0 };
@@ -64,7 +58,7 @@ impl ReplyWait {
         if self.oldest.take_if(|(_, since)| now.since(*since) >= WAIT_MAX).is_none() {
             return false;
         }
-        if may_excuse && (level >= KEPT_REPLIES_FROM || bytes <= Ceiling::OFFERED_REPLY_BYTES_MAX) {
+        if may_excuse {
             self.excused_bytes = Some(bytes);
             return false;
         }

@@ -20,7 +20,6 @@ use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, is_read_call, may_have_calls};
 use crate::reclaim::Reclaim;
-use crate::topology::gates::SUBSCRIBER_COUNTS_FROM;
 use crate::topology::{LogTime, Term};
 
 /// When a shard's logged sources exceed this size, the next source replaces them all.
@@ -142,11 +141,8 @@ fn rewrite_calls<E>(
             }
         }
         let Some(sent) = CallHead::of(args) else { continue };
-        let mut subscribers = Vec::new();
-        if cx.log.entry_level() >= SUBSCRIBER_COUNTS_FROM {
-            let cache = &mut cx.proposals.sources().channels;
-            subscribers = counter.count(&sent, args, cache, cx.log.keyspace(), cx.turn.answers);
-        }
+        let cache = &mut cx.proposals.sources().channels;
+        let subscribers = counter.count(&sent, args, cache, cx.log.keyspace(), cx.turn.answers);
         let mut head = CallHead { subscribers: &subscribers, ..sent };
         edit(&mut head, cx.log, cx.proposals)?;
         if head.shortage != sent.shortage || head.source.is_some() != sent.source.is_some() || !subscribers.is_empty() {

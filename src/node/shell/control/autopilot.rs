@@ -57,8 +57,8 @@ async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, spe
         }
         // The catalog is older than the reports, so a change that it has as complete is complete in them too.
         let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
-        let request = ControlRequest::brief_status(catalog.level);
-        let reports = reports_in(operator.ask_all_within(&targets, &request, RESPONSE_TIMEOUT).await);
+        let reports =
+            reports_in(operator.ask_all_within(&targets, &ControlRequest::BriefStatus, RESPONSE_TIMEOUT).await);
         let (now, now_ms, seen) =
             (Moment::at(clock.now().since(began) * speed), clock.wall().get(), Arc::clone(&catalog));
         let planning = spawn_blocking(move || {

@@ -36,7 +36,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, ReleasedS
 use crate::protocol::internal::frame::{FrameError, Kind, RefusalReason, put_numbered, split_numbered};
 use crate::protocol::reports::verification::SlotKeys;
 use crate::topology::catalog::autopilot::Pause;
-use crate::topology::gates::{CLOSED_BY_DEFAULT_FROM, MEASURED_SLOTS_FROM, PLACEMENT_FROM, RECOVERY_FROM};
+use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
 use crate::topology::{Catalog, CatalogCommand, LogIndex, Release, ReplicaId, ShardId};
 use backup::UploadLock;
 use marks::Marks;
@@ -129,6 +129,7 @@ impl ControlPlane {
         spawn_local(slots::run(node(), metrics(), autopilot_speed, work_floor));
         spawn_local(catalog_fetch::hear(node()));
         spawn_local(loopback::guard(node()));
+        spawn_local(upgrade::raise_old_catalog(node()));
     }
 
     /// Starts the background work that this turn has queued.
@@ -239,7 +240,7 @@ impl ControlPlane {
             ControlRequest::Pause { node: name, for_ms } => {
                 let (ticket, since_ms) = (from.ticket(node), node.wall().get());
                 let pause = Pause { node: name, since_ms, until_ms: for_ms.map(|ms| since_ms.saturating_add(ms)) };
-                backup::propose_from(PLACEMENT_FROM, node, ticket, &CatalogCommand::Pause { pause });
+                registration::propose(node, ticket, &CatalogCommand::Pause { pause });
             }
             ControlRequest::Raise { level, allows_eviction } => {
                 let ticket = from.ticket(node);
@@ -261,11 +262,11 @@ impl ControlPlane {
             }
             ControlRequest::ChangeBackups { change } => {
                 let ticket = from.ticket(node);
-                backup::propose_from(change.level(), node, ticket, &CatalogCommand::ChangeBackups { change });
+                registration::propose(node, ticket, &CatalogCommand::ChangeBackups { change });
             }
             ControlRequest::Recover { step } => {
                 let ticket = from.ticket(node);
-                backup::propose_from(RECOVERY_FROM, node, ticket, &CatalogCommand::Recover { step });
+                registration::propose(node, ticket, &CatalogCommand::Recover { step });
             }
             ControlRequest::OfferResults { shard, results } => {
                 from.reply_in(node, shard, move |it| orphans::handle_offer(it, shard, &results));
@@ -341,9 +342,9 @@ fn is_report(command: &CatalogCommand, node: &Node) -> bool {
     match command {
         CatalogCommand::RecordOwners { .. }
         | CatalogCommand::RecordMembers { .. }
-        | CatalogCommand::RetireShard { .. } => true,
-        CatalogCommand::Place { .. } => node.supervisor().level() >= PLACEMENT_FROM,
-        CatalogCommand::Rebalance { .. } => node.supervisor().level() >= MEASURED_SLOTS_FROM,
+        | CatalogCommand::RetireShard { .. }
+        | CatalogCommand::Place { .. }
+        | CatalogCommand::Rebalance { .. } => true,
         CatalogCommand::GuardLoopback => node.supervisor().level() >= CLOSED_BY_DEFAULT_FROM,
         _ => false,
     }

@@ -103,7 +103,6 @@ async fn check(shared: &SharedNode, operator: &Operator, claim: &Claim) -> Resul
             operator.ask_all_within(&others, &hears, RESPONSE_TIMEOUT),
             operator.ask_all_within(&others, &leaders, RESPONSE_TIMEOUT)
         );
-        // Nodes of the first release cannot report this, and neither can unresponsive ones.
         let hearing = others.iter().zip(hearing).find(|(_, answer)| *answer == Ok(ControlReply::Hears(true)));
         let led = leading.into_iter().filter_map(|answer| match answer {
             Ok(ControlReply::Leaders(report)) => Some(report.leading.into_iter().map(|leader| leader.shard)),

@@ -17,8 +17,7 @@ use crate::node::workers::Scope;
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::reports::slots::SlotLoadReport;
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::MEASURED_SLOTS_FROM;
-use crate::topology::{Catalog, NodeName, ShardId, Term};
+use crate::topology::{NodeName, ShardId, Term};
 
 /// How often it checks whether it leads, and whether a round is due.
 const LOOK: Duration = Duration::from_millis(500);
@@ -30,7 +29,7 @@ pub async fn run(shared: SharedNode, metrics: Arc<NodeMetrics>, speed: u32, work
     loop {
         let idle_sleep = shared.borrow().idle_sleep();
         idle_sleep.pause(LOOK).await;
-        let term = leads(&shared.borrow(), can_measure).map(|(term, _)| term);
+        let term = leads(&shared.borrow(), |_| true).map(|(term, _)| term);
         if let Some(term) = term {
             plan_during(&shared, &metrics, term, speed, SlotHistory::new(speed, work_floor)).await;
             metrics.slots.store(None);
@@ -38,13 +37,9 @@ pub async fn run(shared: SharedNode, metrics: Arc<NodeMetrics>, speed: u32, work
     }
 }
 
-fn can_measure(catalog: &Catalog) -> bool {
-    catalog.level >= MEASURED_SLOTS_FROM
-}
-
 async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, speed: u32, mut history: SlotHistory) {
     let (clock, idle_sleep) = (shared.borrow().clock().clone(), shared.borrow().idle_sleep());
-    let current = || leads(&shared.borrow(), can_measure).filter(|(now, _)| *now == term).map(|(_, catalog)| catalog);
+    let current = || leads(&shared.borrow(), |_| true).filter(|(now, _)| *now == term).map(|(_, catalog)| catalog);
     let began = clock.now();
     let mut due = began + FIRST_ROUND_AFTER / speed;
     while let Some(catalog) = current() {
@@ -75,7 +70,7 @@ async fn plan_during(shared: &SharedNode, metrics: &NodeMetrics, term: Term, spe
 
 async fn poll(shared: &SharedNode) -> (BTreeMap<NodeName, SlotLoadReport>, Vec<NodeReport>) {
     let (operator, targets) = (shared.borrow().operator(), shared.borrow().targets());
-    let request = ControlRequest::brief_status(shared.borrow().supervisor().level());
+    let request = ControlRequest::BriefStatus;
     let (loads, reports) = tokio::join!(
         operator.ask_all_within(&targets, &ControlRequest::SlotLoad, RESPONSE_TIMEOUT),
         operator.ask_all_within(&targets, &request, RESPONSE_TIMEOUT),

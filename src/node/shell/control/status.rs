@@ -143,7 +143,9 @@ pub fn replica_report(
     let poisoned = poison.as_ref().and_then(|report| report.reason(replica.shard()));
     let in_step = (status.role == Role::Leader).then(|| replica.pulse().in_step().collect());
     let missing_memory_bytes = replica.snapshot_room().missing_bytes();
-    let stateless = ActivityReport { in_step, is_damaged, missing_memory_bytes, poison, ..ActivityReport::default() };
+    let is_unraised = replica.shard() != ShardId::CATALOG && replica.log().is_unraised();
+    let stateless =
+        ActivityReport { is_unraised, in_step, is_damaged, missing_memory_bytes, poison, ..ActivityReport::default() };
     let record = catalog.and_then(|c| c.shard(replica.shard()));
     let (usage, members) = (replica.machine().usage(), replica.group().members());
     let types = usage.by_type.iter().filter(|(_, held)| held.keys > 0);

@@ -3,15 +3,18 @@
 //! The catalog does not record that, so its leader first polls all nodes, and through them the connected proxies. If any process is
 //! silent or too old, it is reported and nothing is proposed, because it could no longer take part.
 //!
-//! This can race with an edit: the file determines which nodes to check, and the feature level determines which nodes
+//! The leader also raises the catalog of an old release to [`Level::OLDEST`] by itself, which ends the pause of eviction.
+//!
+//! Either can race with an edit: the file determines which nodes to check, and the feature level determines which nodes
 //! an edit may add. So each of the two commands records the value that it was checked against. If that has changed at
 //! apply, the result is `Unready`, and the leader checks again.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::registration;
+use super::{autopilot, registration};
 use crate::cluster::client::operator::{OperatorError, Target};
 use crate::cluster::security::lockouts;
 use crate::cluster::upgrade::{hindrances, outgrown_limits};
@@ -20,10 +23,56 @@ use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::protocol::internal::control::{ControlReply, ControlRequest, NodeReport};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::topology::{CatalogCommand, CatalogOutcome, Level};
+use crate::topology::history::LAST_PRICED;
+use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, NodeName};
 
 /// How long a node may take to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a node checks whether it leads the catalog of an old release, and how often it then polls the nodes.
+const LEADS_POLL: Duration = Duration::from_millis(100);
+const NODES_POLL: Duration = Duration::from_millis(400);
+
+/// Runs until the catalog is at a feature level that is served.
+pub async fn raise_old_catalog(shared: SharedNode) {
+    // A cache that has once fitted into its limit has been filled by its clients since, and expects eviction.
+    let mut fitted: BTreeSet<NodeName> = BTreeSet::new();
+    while shared.borrow().supervisor().catalog().is_none_or(|catalog| catalog.level < Level::OLDEST) {
+        tokio::time::sleep(LEADS_POLL).await;
+        let Some((_, catalog)) = autopilot::leads(&shared.borrow(), |catalog| catalog.level < Level::OLDEST) else {
+            continue;
+        };
+        // All peers run this release, so only eviction needs a check.
+        let mut level = LAST_PRICED;
+        if catalog.level >= LAST_PRICED {
+            let reports = poll_nodes(&shared, &catalog, ControlRequest::BriefStatus).await;
+            let answered = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
+            let fits = |report: &&NodeReport| {
+                report.cluster.is_some() && outgrown_limits(&catalog, std::iter::once(*report)).is_empty()
+            };
+            fitted.extend(answered.filter(fits).map(|report| report.node.clone()));
+            if !reports.iter().all(|(node, report)| report.is_ok() && fitted.contains(node)) {
+                tokio::time::sleep(NODES_POLL).await;
+                continue;
+            }
+            level = Level::OLDEST;
+        }
+        let raise = CatalogCommand::Raise { level, version: catalog.version };
+        registration::propose_all(&mut shared.borrow_mut(), &[], &[raise]);
+    }
+}
+
+/// The report of each node of the catalog, or why it has none.
+async fn poll_nodes(
+    shared: &SharedNode,
+    catalog: &Catalog,
+    request: ControlRequest,
+) -> Vec<(NodeName, Result<NodeReport, String>)> {
+    let operator = shared.borrow().operator();
+    let targets = Target::of_catalog(catalog, &shared.borrow().file());
+    let answers = operator.ask_all_within(&targets, &request, RESPONSE_TIMEOUT).await;
+    targets.into_iter().map(|target| target.node).zip(answers.into_iter().map(report)).collect()
+}
 
 /// An operator's request to finalize an upgrade. Only one is handled at a time.
 #[derive(Default)]
@@ -46,21 +95,18 @@ impl Upgrade {
     fn check(&self, node: &Node, shared: &SharedNode, ticket: Ticket, level: Level, allows_eviction: bool) {
         let Some(catalog) = node.supervisor().catalog().cloned() else { return };
         self.is_checking.set(true);
-        let (operator, nodes) = (node.operator(), Target::of_catalog(&catalog, &node.file()));
         let (shared, is_checking) = (Rc::clone(shared), Rc::clone(&self.is_checking));
         spawn_local(async move {
-            let answers = operator.ask_all_within(&nodes, &ControlRequest::Status, RESPONSE_TIMEOUT).await;
-            let reports: Vec<_> = answers.into_iter().map(report).collect();
-            let told =
-                nodes.iter().map(|target| &target.node).zip(reports.iter().map(|told| told.as_ref().map_err(|e| &**e)));
-            let mut found = hindrances(level, told);
+            let polled = poll_nodes(&shared, &catalog, ControlRequest::Status).await;
+            let reports = || polled.iter().filter_map(|(_, report)| report.as_ref().ok());
+            let mut found =
+                hindrances(level, polled.iter().map(|(node, it)| (node, it.as_ref().map_err(String::as_str))));
             if found.is_empty() {
-                found = lockouts(&catalog, level, reports.iter().flatten());
+                found = lockouts(&catalog, level, reports());
             }
-            let config = catalog.memory.config;
-            let is_accepted = allows_eviction && config.policy.evicts();
-            if found.is_empty() && level > catalog.level && !is_accepted {
-                found = outgrown_limits(level, config, reports.iter().flatten());
+            let is_accepted = allows_eviction && catalog.memory.config.policy.evicts();
+            if found.is_empty() && !is_accepted {
+                found = outgrown_limits(&catalog, reports());
             }
             is_checking.set(false);
             let node = &mut *shared.borrow_mut();

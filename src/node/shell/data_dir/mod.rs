@@ -192,10 +192,14 @@ impl NodeData {
         Self::open_with(disk, path, name, entropy, LogOptions::default())
     }
 
-    /// The address that the catalog in this directory has for a node. This changes nothing, and needs no lock.
+    /// The catalog in this directory, if it has a readable one. This changes nothing, and needs no lock.
+    pub fn stored_catalog(path: &Path) -> Option<Catalog> {
+        read_document(&Disk::system(), &path.join(CATALOG_DOCUMENT)).ok()?
+    }
+
+    /// The address that this catalog has for a node.
     pub fn stored_address(path: &Path, name: &NodeName) -> Option<HostPort> {
-        let catalog: Catalog = read_document(&Disk::system(), &path.join(CATALOG_DOCUMENT)).ok()??;
-        catalog.addr(name)?.parse().ok()
+        Self::stored_catalog(path)?.addr(name)?.parse().ok()
     }
 
     /// Like `open`, with a custom log layout. The log's salt is generated here.
@@ -470,7 +474,16 @@ impl NodeData {
         found.iter_mut().for_each(|replica| replica.group_mut().note_restart());
         let intact = found.iter().filter(|it| it.log().health().is_readable() && !it.log().quarantine().is_active());
         self.start.logs = intact.take(NodeStart::LOGS_MAX).filter_map(|it| recovered_log(it, catalog?)).collect();
+        self.raise_to_oldest()?;
         Ok(found)
+    }
+
+    /// Raises the directory of an old release before anything is logged. One that cannot be recovered stays as it was.
+    fn raise_to_oldest(&mut self) -> Result<(), StorageError> {
+        match self.dir.raise_level(Level::OLDEST) {
+            Err(error) if error.is_out_of_space() && self.reserve.give_up()? => self.dir.raise_level(Level::OLDEST),
+            raised => raised,
+        }
     }
 
     /// What [`Self::restore_all`] has found.

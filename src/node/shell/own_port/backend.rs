@@ -29,7 +29,6 @@ use crate::proxy::process::{
     COPY_BYTES_MAX, ClientId, ClientRef, ReplyRoom, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
 use crate::proxy::routing::{Backend, BackendStats, KeyLocation, Router, ShardMap, TickRate};
-use crate::topology::gates::DATABASES_FROM;
 use crate::topology::{Catalog, Epoch, Level, LogIndex, ShardId, ShardName, Slot, Spread, WriteId};
 
 /// The ID of an internal request, which no client sent.
@@ -107,7 +106,7 @@ impl ShardMap for OwnReplicas {
     }
 
     fn has_databases(&self) -> Option<bool> {
-        Some(self.level >= DATABASES_FROM)
+        Some(true)
     }
 
     fn command_level(&self) -> Level {

@@ -16,7 +16,6 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Acceptance, Core, RequestKey, State};
 use crate::proxy::process::ClientId;
 use crate::proxy::routing::Router;
-use crate::topology::gates::OFFERS_FROM;
 use crate::topology::{LogTime, SessionId, ShardId, WriteId};
 
 /// The retry interval for cancelling a wait, because a replica may be too busy to log the cancellation.
@@ -112,7 +111,7 @@ impl OwnReplicas {
     pub(super) fn acknowledge(&mut self, core: &mut Core<Self>, key: RequestKey, reply: &[u8]) {
         let request = &core.requests[key];
         let Some((id, slot)) = request.backend.wait.zip(request.slot) else { return };
-        if self.level >= OFFERS_FROM && (reply.len() >= ACKNOWLEDGED_BYTES_MIN || reply.starts_with(b"-")) {
+        if reply.len() >= ACKNOWLEDGED_BYTES_MIN || reply.starts_with(b"-") {
             let cancel = WriteKind::Cancel { named: named(id), slot, how: CancelHow::Received };
             let head = head(core, key, NO_REQUEST, RequestKind::Write(cancel), core.clients[request.client].serial);
             self.waits.receipts.push(head);

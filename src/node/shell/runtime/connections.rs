@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::roster::{DepartedProxies, EncodedRosters};
+use super::roster::{DepartedProxies, EncodedRoster};
 use super::status_deltas::StatusDeltas;
 use crate::net::Moment;
 use crate::node::workers::{ConnectionId, Dialect, Outlet};
@@ -49,7 +49,7 @@ pub struct Connections {
     /// The replica statuses that are reported to proxies.
     pub status_deltas: StatusDeltas,
     pub(super) departed: DepartedProxies,
-    pub(super) rosters: EncodedRosters,
+    pub(super) roster: EncodedRoster,
     /// The last catalog that was sent, encoded.
     encoded: Option<(Revision, Arc<[u8]>)>,
 }
@@ -65,7 +65,7 @@ impl Connections {
         if let Some(connection) = self.all.remove(&key) {
             self.departed.note_closed(&connection);
             if connection.is_proxy() {
-                self.rosters.discard();
+                self.roster.discard();
             }
         }
     }
@@ -102,7 +102,7 @@ impl Connections {
     pub fn part_with_older(&self, level: Level) {
         for connection in self.all.values().filter(|connection| connection.outlet.level < level) {
             let needed = level.came_with();
-            connection.outlet.goodbye(&format!("the cluster is at level {level} now: run release {needed} or newer"));
+            connection.outlet.goodbye(&format!("the cluster needs level {level} now: run release {needed} or newer"));
         }
     }
 

@@ -77,13 +77,9 @@ impl Node {
         self.links.table.sweep(self.clock.now());
     }
 
-    /// Its keys and, from the second feature level on, the secrets that its links have proven.
+    /// Its keys, and the secrets that its links have proven.
     pub fn tls_report(&self) -> TlsReport {
-        if self.supervisor.level().is_first() {
-            self.keyring().load().report()
-        } else {
-            self.links.table.report(self.now())
-        }
+        self.links.table.report(self.now())
     }
 
     /// How this node introduces itself.

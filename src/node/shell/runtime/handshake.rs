@@ -53,7 +53,7 @@ pub async fn accept(shared: &SharedNode, stream: &Arc<Stream>) -> io::Result<Acc
             cluster: node.data.cluster(),
             incarnation: node.data.incarnation(),
             keeps_leases: node.data.keeps_leases(),
-            level: node.data.level(),
+            level: node.cluster_level(),
             start: node.data.start(),
             catalog: node.supervisor.catalog().map(|c| &**c),
         };
@@ -102,7 +102,7 @@ pub async fn connect(
     write_all(&stream, &out).await?;
     let (welcome, rest) = tokio::time::timeout(WELCOME_MAX, read_greeting(&stream, false, Kind::Welcome)).await??;
     let welcome: Welcome = serde_json::from_slice(&welcome).map_err(|e| invalid(format!("malformed Welcome: {e}")))?;
-    welcome.release.check(shared.borrow().supervisor.level()).map_err(invalid)?;
+    welcome.release.check(shared.borrow().cluster_level()).map_err(invalid)?;
     Ok((stream, welcome, rest))
 }
 

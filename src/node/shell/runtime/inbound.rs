@@ -29,8 +29,6 @@ impl Node {
                 proxy_link::handle_memory_request(&mut self.supervisor, &self.connections, key, payload, now, wall)?
             }
             Kind::Catalog if planted::is(Bug::PushedCatalogAdopted) => self.handle_catalog(split_numbered(payload)?.1),
-            // Proxies before 0.7.0 send their catalog to a node that lags. It may be from before a revert.
-            Kind::Catalog => {}
             _ => return Err(FrameError::Malformed("out-of-place")),
         }
         Ok(())
@@ -68,9 +66,9 @@ pub async fn serve_link(shared: &SharedNode, stream: Stream) -> std::io::Result<
         let task = ConnectionTask::new(Arc::clone(&stream), node.engines().clone(), Arc::clone(&outlet));
         let task = task.with_input(rest, node.clock.clone());
         node.connections.insert(outlet, from.map(|address| address.ip()), incarnation);
-        if level < node.supervisor.level() {
+        if level < node.cluster_level().demanded() {
             // The feature level was raised after the handshake.
-            node.connections.part_with_older(node.supervisor.level());
+            node.part_with_older();
         }
         node.threads.spawn(task.run(node.threads.yields()))
     };

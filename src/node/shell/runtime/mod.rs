@@ -32,7 +32,7 @@ use crate::net::tls::Keyring;
 use crate::net::{Clock, Moment, Resolver};
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::Engines;
-use crate::topology::{Catalog, LogTime, NodeName, ShardsConfig};
+use crate::topology::{Catalog, Level, LogTime, NodeName, ShardsConfig};
 use connections::Connections;
 use idle_sleep::IdleSleep;
 use peer_link::Links;
@@ -250,16 +250,29 @@ impl Node {
         is_kept
     }
 
-    /// Adopts the feature level stored on disk, and disconnects peers that do not support it.
+    /// The feature level that [peers are checked](crate::topology::Release::check) against.
+    pub fn cluster_level(&self) -> Level {
+        let of_catalog = self.supervisor.catalog().map(|catalog| catalog.level);
+        of_catalog.filter(|level| *level < Level::OLDEST).unwrap_or_else(|| self.data.level())
+    }
+
+    /// Disconnects the peers that the cluster's feature level does not admit.
+    fn part_with_older(&self) {
+        let demanded = self.cluster_level().demanded();
+        self.links.leave_older(demanded, self.engines());
+        self.connections.part_with_older(demanded);
+    }
+
+    /// Adopts the feature level stored on disk, once no peer is left that does not support it.
     fn adopt_level(&mut self) {
         let level = self.data.level();
-        if level == self.supervisor.level() {
-            return;
+        if self.cluster_level() != self.supervisor.level() {
+            self.part_with_older();
         }
-        tracing::info!(%level, "the cluster's feature level was raised");
-        self.links.leave_older(level, self.engines());
-        self.connections.part_with_older(level);
-        self.supervisor.adopt_level(level);
+        if level != self.supervisor.level() {
+            tracing::info!(%level, "the cluster's feature level was raised");
+            self.supervisor.adopt_level(level);
+        }
     }
 
     /// Handles a catalog received from a peer.

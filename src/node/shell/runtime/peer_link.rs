@@ -179,7 +179,7 @@ fn up(shared: &SharedNode, node: &NodeName, reached: &Reached) -> AbortOnDropHan
         link.up = Some((Arc::clone(&outlet), Arc::clone(&stream)));
     }
     // The feature level may have been raised since the handshake.
-    borrowed.links.leave_older(borrowed.supervisor.level(), &engines);
+    borrowed.links.leave_older(borrowed.cluster_level().demanded(), &engines);
     let state = LinkState::Up { outlet: Arc::clone(&outlet), keeps_leases: reached.welcome.keeps_leases };
     borrowed.supervisor.link_changed(node, &state);
     AbortOnDropHandle::new(

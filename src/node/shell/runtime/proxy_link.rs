@@ -125,7 +125,7 @@ pub fn handle_heartbeat(
     }
     // An older release would drop the catalog fields that it does not know, and pass the rest on. It may still be connected if it arrived
     // while the feature level was raised, or if a full disk keeps this node from adopting the feature level.
-    let newer = supervisor.catalog().filter(|c| c.revision > told && c.level <= level);
+    let newer = supervisor.catalog().filter(|c| c.revision > told && c.level.demanded() <= level);
     let newer = newer.map(|catalog| connections.encoded(catalog));
     let Some(connection) = connections.get(key) else { return };
     // The catalog may be large and slow to transmit, so send it only once.
@@ -168,7 +168,7 @@ pub fn handle_memory_request(
     let process = Some(crate::node::limits::process::measure());
     let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
     let command = match change {
-        Some(SettingChange::Memory(change)) if change.config != report.config && !supervisor.level().is_first() => {
+        Some(SettingChange::Memory(change)) if change.config != report.config => {
             Some(CatalogCommand::SetMemory { change })
         }
         Some(SettingChange::Events(change)) if supervisor.level() >= SHARED_EVENTS_FROM => {
@@ -214,7 +214,9 @@ mod tests {
         let mut catalog = Catalog::found(ClusterId(1), 0, &file, &BTreeMap::new());
         let (mut supervisor, _) = Supervisor::new(NodeName::new("n1"), EngineOptions::default(), 1, 0);
         let mut connections = Connections::default();
-        for (cluster, theirs, is_given) in [(0, 0, true), (0, 1, true), (1, 0, false), (1, 1, true)] {
+        for (cluster, theirs, is_given) in
+            [(7, 8, false), (7, 9, true), (8, 8, true), (8, 9, true), (9, 8, false), (9, 9, true)]
+        {
             catalog.apply(&CatalogCommand::Raise { level: Level(cluster), version: 1 });
             supervisor.adopt_catalog(catalog.clone().into());
             let outlet = supervisor.engines().open(Dialect::Control, Level(theirs));

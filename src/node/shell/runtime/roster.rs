@@ -1,7 +1,7 @@
 //! What proxies learn of each other through this node: the [list of live proxies](crate::protocol::internal::roster), and their
 //! [connections](crate::protocol::internal::clients).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::connections::{Connection, Connections};
@@ -11,8 +11,6 @@ use crate::protocol::internal::clients::ClientsMessage;
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::internal::roster::{Roster, RosterEntry, RosterTag, SENTINEL_PORT};
-use crate::topology::Level;
-use crate::topology::gates::{CLIENT_QUERIES_FROM, DEPARTURES_FROM, SENTINEL_PORTS_FROM};
 
 /// How long a proxy stays listed after its last sign of life. Lettuce drops its subscriptions at an unlisted address.
 const LISTED_AFTER_DEPARTURE: Duration = Duration::from_secs(30);
@@ -20,13 +18,13 @@ const DEPARTED_MAX: usize = 1024;
 /// A proxy can leave the roster by silence alone, so an encoded roster expires.
 const ENCODED_FOR: Duration = Duration::from_millis(100);
 
-/// The roster as it was last sent to the proxies of each feature level, and when it was built.
+/// The roster as it was last sent, and when it was built.
 #[derive(Default)]
-pub struct EncodedRosters(BTreeMap<Level, (Moment, RosterTag, Vec<u8>)>);
+pub struct EncodedRoster(Option<(Moment, RosterTag, Vec<u8>)>);
 
-impl EncodedRosters {
+impl EncodedRoster {
     pub fn discard(&mut self) {
-        self.0.clear();
+        self.0 = None;
     }
 }
 
@@ -35,14 +33,14 @@ pub fn store_report(connections: &mut Connections, key: ConnectionId, report: Pr
     let earlier = connections.peek(key).and_then(|connection| connection.proxy.as_ref());
     if earlier.is_some_and(|earlier| earlier.is_unready != report.is_unready) {
         connections.set_readiness(&report.run_id, report.is_unready);
-        connections.rosters.discard();
+        connections.roster.discard();
     }
     let Some(connection) = connections.get(key) else { return };
     let listing = |report: &ProxyReport| (entry_of(connection, report), report.is_ending);
     let has_changed = connection.proxy.as_ref().map(listing) != Some(listing(&report));
     connection.proxy = Some(report);
     if has_changed {
-        connections.rosters.discard();
+        connections.roster.discard();
     }
 }
 
@@ -78,8 +76,7 @@ fn entry_of(connection: &Connection, report: &ProxyReport) -> Option<RosterEntry
     })
 }
 
-/// The roster for a proxy of this feature level.
-fn roster_at(level: Level, connections: &Connections, now: Moment) -> Roster {
+fn roster_of(connections: &Connections, now: Moment) -> Roster {
     // The workers of a proxy report its drain one after the other.
     let reports = connections.proxies_heard().map(|(report, _)| report);
     let draining = BTreeSet::from_iter(reports.filter(|report| report.is_ending).map(|report| &report.run_id));
@@ -87,11 +84,7 @@ fn roster_at(level: Level, connections: &Connections, now: Moment) -> Roster {
     let mut absent = connections.departed.0.clone();
     for (connection, report) in connections.proxy_reports() {
         let Some(mut entry) = entry_of(connection, report) else { continue };
-        if level < SENTINEL_PORTS_FROM {
-            entry.sentinel_port = None;
-            entry.is_unready = false;
-        }
-        entry.is_draining = level >= DEPARTURES_FROM && draining.contains(&entry.run_id);
+        entry.is_draining = draining.contains(&entry.run_id);
         if connection.is_silent(now) {
             absent.push_back((connection.outlet.heard(), entry));
         } else {
@@ -108,15 +101,11 @@ fn roster_at(level: Level, connections: &Connections, now: Moment) -> Roster {
 
 /// Sends the roster on the connection `key`, unless `request` is its tag.
 pub fn tell(connections: &mut Connections, key: ConnectionId, request: &[u8], now: Moment) {
-    let Some(level) = connections.peek(key).map(|asker| asker.outlet.level) else { return };
-    if connections.rosters.0.get(&level).is_none_or(|(built, ..)| now.since(*built) >= ENCODED_FOR) {
-        let roster = roster_at(level, connections, now);
-        let json =
-            if level >= DEPARTURES_FROM { serde_json::to_vec(&roster) } else { serde_json::to_vec(&roster.live) };
-        let json = json.expect("a roster is plain data");
-        connections.rosters.0.insert(level, (now, RosterTag::of(&json), json));
+    if connections.roster.0.as_ref().is_none_or(|(built, ..)| now.since(*built) >= ENCODED_FOR) {
+        let json = serde_json::to_vec(&roster_of(connections, now)).expect("a roster is plain data");
+        connections.roster.0 = Some((now, RosterTag::of(&json), json));
     }
-    let (_, tag, json) = &connections.rosters.0[&level];
+    let (_, tag, json) = connections.roster.0.as_ref().expect("it was just built");
     let response = if request == tag.bytes() { request } else { json };
     connections.send(key, |out| put_message(out, Kind::Roster, |out| out.extend_from_slice(response)));
 }
@@ -132,11 +121,10 @@ pub fn tell_reach(connections: &Connections, key: ConnectionId, now: Moment) {
 
 /// Passes on a `CLIENT` request from the connection `key`, or an answer to one.
 pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now: Moment) -> Result<(), FrameError> {
-    let understands = |connection: &Connection| connection.is_proxy() && connection.outlet.level >= CLIENT_QUERIES_FROM;
     match ClientsMessage::decode(payload)? {
         ClientsMessage::Ask { number, request } => {
-            let (live, silent): (Vec<_>, Vec<_>) = other_proxies(connections, key)
-                .partition(|it| understands(it) && !it.is_silent(now) && !it.outlet.is_clogged());
+            let (live, silent): (Vec<_>, Vec<_>) =
+                other_proxies(connections, key).partition(|it| !it.is_silent(now) && !it.outlet.is_clogged());
             let asked = ClientsMessage::Asked { number, asked: live.len() as u32, silent: silent.len() as u32 };
             connections.send(key, |out| asked.frame(out));
             for connection in live {
@@ -144,7 +132,7 @@ pub fn forward(connections: &Connections, key: ConnectionId, payload: &[u8], now
             }
         }
         answer @ ClientsMessage::Answer { asker, .. } => {
-            if let Some(connection) = connections.peek(asker).filter(|it| understands(it) && !it.outlet.is_clogged()) {
+            if let Some(connection) = connections.peek(asker).filter(|it| it.is_proxy() && !it.outlet.is_clogged()) {
                 connection.outlet.send(|out| answer.frame(out));
             }
         }
@@ -172,7 +160,7 @@ mod tests {
             let json = serde_json::json!({"name": "p", "run_id": "1", "port": 1, "is_unready": is_unready});
             serde_json::from_value(json).unwrap()
         };
-        let workers = [(); 2].map(|()| engines.open(Dialect::Proxy, Level::NEWEST));
+        let workers = [(); 2].map(|()| engines.open(Dialect::Proxy, crate::topology::Level::NEWEST));
         for worker in &workers {
             connections.insert(std::sync::Arc::clone(worker), None, None);
             store_report(&mut connections, worker.id, report(true));

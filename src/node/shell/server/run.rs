@@ -15,7 +15,8 @@ use tokio::task::LocalSet;
 use super::cgroup_limit::{CgroupLimit, THREAD_PREFIX};
 use super::{Server, watchdog};
 use crate::cluster::admin::{self, LostLines};
-use crate::cluster::client::operator::Operator;
+use crate::cluster::client::old_releases;
+use crate::cluster::client::operator::{Operator, Target};
 use crate::cluster::reload::baseline::Baseline;
 use crate::cluster::reload::proposal::Reload;
 use crate::cluster::security::provide_secret;
@@ -38,8 +39,8 @@ use crate::node::shell::telemetry::metrics::{Audience, NodeMetrics};
 use crate::node::supervisor::Supervisor;
 use crate::node::workers::{Engines, Worker};
 use crate::protocol::reports::memory::{MemoryPlan, OwnLimits};
-use crate::storage::{Disk, LogOptions, SegmentLog, StorageError};
-use crate::topology::{Catalog, HostPort, NodeName, ShardsConfig};
+use crate::storage::{DataDir, Disk, LogOptions, SegmentLog, StorageError};
+use crate::topology::{Catalog, HostPort, Level, NodeName, ShardsConfig};
 
 /// The number of retries for a locked data directory, and the pause between them.
 const IN_USE_TRIES_MAX: u32 = 20;
@@ -98,6 +99,9 @@ pub enum NodeError {
     /// The node lacks credentials that `[access]` requires.
     #[error("{0}")]
     Access(String),
+    /// Another node runs a release from which there is no rolling upgrade.
+    #[error("nothing was changed: {0}")]
+    OldRelease(String),
     /// The node stopped itself to preserve its guarantees.
     #[error("{0}")]
     Stopped(String),
@@ -269,6 +273,7 @@ async fn open(
 ) -> Result<(Rc<Server>, TcpListener, Option<TcpListener>), NodeError> {
     let name = &options.name;
     let addr = address_of(name, &options.config, &options.data).ok_or_else(|| NodeError::UnknownName(name.clone()))?;
+    check_releases(options).await.map_err(NodeError::OldRelease)?;
     let (clock, entropy) = (Clock::system(), Entropy::system());
     let set_bytes = options.engine.memory_bytes_max;
     let own_limits = options.cgroup.clone().map_or(OwnLimits::new(set_bytes, None), |it| it.limits_at_start(set_bytes));
@@ -363,6 +368,21 @@ fn loaded_log_bytes(options: &NodeOptions, own_limits: OwnLimits) -> u64 {
 /// A node's address. One that was removed from the file may still have replicas, so it can restart while its own catalog has it.
 pub fn address_of(name: &NodeName, config: &ShardsConfig, data: &Path) -> Option<HostPort> {
     config.node(name).map(|node| node.addr.clone()).or_else(|| NodeData::stored_address(data, name))
+}
+
+/// Runs before the data directory is opened, which raises its feature level and so locks earlier releases out of it.
+async fn check_releases(options: &NodeOptions) -> Result<(), String> {
+    let NodeOptions { name, config, data, keyring, .. } = options;
+    let operator = Operator { keyring: keyring.clone(), ..Operator::new(name.as_str()) };
+    match NodeData::stored_catalog(data) {
+        None => old_releases::check_cluster(&operator, config).await,
+        Some(catalog) if DataDir::stored_level(&Disk::system(), data).is_some_and(|level| level < Level::OLDEST) => {
+            let mut others = Target::of_both(&catalog, config);
+            others.retain(|target| target.node != *name);
+            old_releases::check_for_old_data(&operator, others, catalog.level).await
+        }
+        Some(_) => Ok(()),
+    }
 }
 
 /// Enforces the cluster's last known access policy from the first connection on.

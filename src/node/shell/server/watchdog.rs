@@ -11,7 +11,6 @@ use crate::node::limits::apply_watch::{ApplyWatches, Applying};
 use crate::node::shell::data_dir::PoisonFiles;
 use crate::node::shell::runtime::Node;
 use crate::protocol::reports::poison::{ApplyFailure, PoisonEntry, PoisonRecord};
-use crate::topology::gates::POISON_RECORDS_FROM;
 
 /// The process ends this fraction of the limit after the entry was recorded. Meanwhile its log is written, and the other nodes of
 /// `pontoon dev` record the same entry.
@@ -46,9 +45,6 @@ fn end_node(stuck: &Applying, watches: &ApplyWatches, files: &PoisonFiles, limit
 }
 
 fn record(stuck: &Applying, files: &PoisonFiles) -> Result<(), String> {
-    if stuck.level < POISON_RECORDS_FROM {
-        return Err(format!("it cannot be isolated below feature level {POISON_RECORDS_FROM}"));
-    }
     let (place, was_starting) = (stuck.place, stuck.is_starting);
     let entry = PoisonEntry { place, failure: ApplyFailure::Timeout, was_starting, summary: None };
     let record = PoisonRecord {

@@ -8,7 +8,6 @@ fn under(policy: EvictionPolicy) -> Cluster {
 }
 
 fn with_policy(mut cluster: Cluster, policy: EvictionPolicy) -> Cluster {
-    cluster.adopt_level(Level(1));
     cluster.edit_catalog(|catalog| catalog.memory.config.policy = policy);
     cluster
 }

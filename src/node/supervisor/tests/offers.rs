@@ -46,12 +46,6 @@ fn m13_a_write_runs_only_while_every_member_has_the_memory() {
 }
 
 #[test]
-fn below_level_6_no_limit_is_logged() {
-    let mut trio = Cluster::with_contained_follower(crate::topology::gates::GRANTS_FROM);
-    assert_eq!(trio.outcome(0, LARGE_WRITE).unwrap(), ":50000000\r\n");
-}
-
-#[test]
 fn a_follower_that_is_short_delays_growth_and_then_fails_it_until_it_falls_silent() {
     let mut trio = Cluster::with_contained_follower(Level::NEWEST);
     trio.follower_takes(220);
@@ -114,9 +108,9 @@ fn m27_removals_wait_while_a_critical_follower_holds_a_frozen_copy() {
 }
 
 #[test]
-fn a_cache_that_stays_short_below_its_limit_lowers_it_from_level_8() {
+fn a_cache_that_stays_short_below_its_limit_lowers_it_unless_eviction_is_paused() {
     for level in [Level(7), Level::NEWEST] {
-        let mut trio = Cluster::with_contained_follower(level);
+        let mut trio = Cluster::with_contained_follower(Level::NEWEST);
         trio.edit_catalog(|catalog| {
             catalog.level = level;
             catalog.memory.config.policy = crate::topology::EvictionPolicy::AllkeysLru;
@@ -132,16 +126,14 @@ fn a_cache_that_stays_short_below_its_limit_lowers_it_from_level_8() {
 }
 
 #[test]
-fn m24_the_ceiling_says_that_a_member_is_short_from_level_7() {
-    for level in [Level::NEWEST, crate::topology::gates::OFFERS_FROM] {
-        let mut trio = Cluster::with_contained_follower(level);
-        let is_scarce = [200, 210, 100].map(|mib| {
-            trio.follower_takes(mib);
-            trio.outcome(0, &["LPOP", "jobs"]).unwrap();
-            trio.replica(0, A).keyspace().unwrap().ceiling().is_scarce
-        });
-        assert_eq!(is_scarce, [false, level == Level::NEWEST, false]);
-    }
+fn m24_the_ceiling_says_that_a_member_is_short() {
+    let mut trio = Cluster::with_contained_follower(Level::NEWEST);
+    let is_scarce = [200, 210, 100].map(|mib| {
+        trio.follower_takes(mib);
+        trio.outcome(0, &["LPOP", "jobs"]).unwrap();
+        trio.replica(0, A).keyspace().unwrap().ceiling().is_scarce
+    });
+    assert_eq!(is_scarce, [false, true, false]);
 }
 
 #[test]
@@ -188,18 +180,6 @@ fn m21_the_replies_of_a_dead_proxy_pause_writes_for_two_seconds_and_stay_unless_
     trio.follower_takes(240);
     trio.ticks(3 * TICKS_PER_SECOND);
     trio.follower_takes(100);
-    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().contains(errors::REPLY_DROPPED));
-}
-
-#[test]
-fn below_level_7_a_short_member_is_enough_to_drop_replies() {
-    let mut trio = Cluster::with_contained_follower(crate::topology::gates::OFFERS_FROM);
-    trio.outcome(0, &["SETRANGE", "k", "199999", "x"]).unwrap();
-    (1..100).find(|sequence| trio.write_as(*sequence, &["GETEX", "k"]).is_err()).unwrap();
-    trio.ticks(3 * TICKS_PER_SECOND);
-    assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().starts_with("$200000"));
-    trio.follower_takes(220);
-    trio.ticks(3 * TICKS_PER_SECOND);
     assert!(trio.write_as(1, &["GETEX", "k"]).unwrap().contains(errors::REPLY_DROPPED));
 }
 

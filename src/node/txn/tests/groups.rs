@@ -106,15 +106,6 @@ fn transactions_on_a_hot_key_commit_in_groups_and_in_order_wherever_the_key_is()
 }
 
 #[test]
-fn at_feature_level_1_no_group_is_formed() {
-    let mut pair = Pair::new();
-    (pair.a.level, pair.b.level) = (Level(1), Level(1));
-    (1..=5).for_each(|id| pair.send(id, (0, 0)));
-    pair.run(60);
-    assert_eq!((pair.a.replies.len(), pair.a.txn.counts().grouped, pair.b.count()), (5, 0, "5".to_owned()));
-}
-
-#[test]
 fn without_a_conflict_only_light_requests_share_a_group() {
     let mut pair = Pair::new();
     for id in 1..=10 {

@@ -4,6 +4,7 @@ use super::*;
 use crate::net::gauge::Anchor;
 use crate::node::limits::permits::{Lane, Permit, Permits};
 use crate::protocol::errors;
+use crate::protocol::internal::txn::LockName;
 use crate::protocol::reports::memory::CgroupShare;
 
 /// Runs for half a second without losses.
@@ -50,7 +51,7 @@ fn m19_a_refused_prepare_keeps_younger_attempts_out_until_it_is_decided() {
         let permits = b.memory.permits().clone();
         let holders = b.memory.prepare_permits().clone();
         let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
-        let claim = |now| holders.claim(&permits, younger, 5 << 20, Level::NEWEST, now);
+        let claim = |now| holders.claim(&permits, younger, 5 << 20, now);
         let of_others = claim(b.now).unwrap();
         let passing = permits.force(Lane::Passing, 20 << 20);
         let lines = [A, B].map(|shard| format!("SET {} {} NX", a.key_of(shard), "v".repeat(value_bytes)));
@@ -114,7 +115,7 @@ fn m19_a_request_that_its_coordinator_has_refused_keeps_its_turn_and_takes_no_lo
     let permits = a.memory.permits().clone();
     let holders = a.memory.prepare_permits().clone();
     let younger = LockName { coordinator: ShardId(9), term: Term(1), attempt: 1, part: 0 };
-    let claim = |now| holders.claim(&permits, younger, 1 << 20, Level::NEWEST, now);
+    let claim = |now| holders.claim(&permits, younger, 1 << 20, now);
     let of_others = claim(a.now).unwrap();
     a.txn.coordinate(a.transaction(2, &[format!("INCR {near}"), format!("GET {far}")]));
     run(&mut a, &mut b);

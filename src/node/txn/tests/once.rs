@@ -15,16 +15,16 @@ impl Pair {
         self.a.txn.coordinate(request);
     }
 
-    fn at_level_4() -> Self {
+    fn at_oldest_level() -> Self {
         let mut pair = Self::new();
-        [&mut pair.a, &mut pair.b].into_iter().for_each(|leader| leader.keyspace.rise(Level(4)));
+        [&mut pair.a, &mut pair.b].into_iter().for_each(|leader| leader.keyspace.rise(Level::OLDEST));
         pair
     }
 }
 
 #[test]
 fn copies_run_once_in_one_group_and_in_later_ones() {
-    let mut pair = Pair::at_level_4();
+    let mut pair = Pair::at_oldest_level();
     let numbers = [1, 2, 3, 2, 1, 3, 4];
     (1..).zip(numbers).for_each(|(id, number)| pair.pay(id, number));
     pair.assert_idle();
@@ -37,7 +37,7 @@ fn copies_run_once_in_one_group_and_in_later_ones() {
 
 #[test]
 fn a_group_takes_no_round_for_each_member() {
-    let mut pair = Pair::at_level_4();
+    let mut pair = Pair::at_oldest_level();
     (1..=39).for_each(|id| pair.pay(id, id as usize));
     pair.run(14);
     assert_eq!((pair.a.replies.len(), pair.b.keyspace.ledger().last_lock()), (39, 2));

@@ -7,20 +7,18 @@ use crate::node::answers::{Answers, Ticket};
 use crate::topology::LogIndex;
 
 #[test]
-fn reads_are_refused_while_many_replies_wait_unless_the_proxy_could_not_retry_them() {
+fn reads_are_refused_while_many_replies_wait() {
     let engines = Engines::new(2);
     let [mut one, mut other] = [(); 2].map(|()| Replies::new(engines.clone()));
-    for (level, is_taken) in [(Level::NEWEST, false), (Level(1), true)] {
-        let outlet = engines.open(Dialect::Proxy, level);
-        let (ticket, of_other) = (one.ticket(&outlet, 1, A), other.ticket(&outlet, 2, B));
-        assert!(one.takes_read(ticket));
-        one.reply(ticket, LogIndex(1), &vec![0; 16 << 20]);
-        assert_eq!(one.takes_read(ticket), is_taken);
-        one.flush(false);
-        assert_eq!([one.takes_read(ticket), other.takes_read(of_other)], [is_taken; 2]);
-        cluster::take_output(&outlet);
-        assert!(one.takes_read(ticket));
-    }
+    let outlet = engines.open(Dialect::Proxy, Level::NEWEST);
+    let (ticket, of_other) = (one.ticket(&outlet, 1, A), other.ticket(&outlet, 2, B));
+    assert!(one.takes_read(ticket));
+    one.reply(ticket, LogIndex(1), &vec![0; 16 << 20]);
+    assert!(!one.takes_read(ticket));
+    one.flush(false);
+    assert_eq!([one.takes_read(ticket), other.takes_read(of_other)], [false; 2]);
+    cluster::take_output(&outlet);
+    assert!(one.takes_read(ticket));
 }
 
 #[test]

@@ -8,8 +8,6 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX};
 use crate::proxy::clients::core::BackendState;
 use crate::proxy::process::Callee;
-use crate::topology::Level;
-use crate::topology::gates::BY_HASH_FROM;
 
 impl<B: BackendState> Request<B> {
     /// The scripts and functions whose sources it may lack.
@@ -21,13 +19,6 @@ impl<B: BackendState> Request<B> {
             Answer::Exec(plan) => &plan.omitted,
             Answer::Batch(callees) => callees,
             _ => &[],
-        }
-    }
-
-    /// Adds the source to a call that goes to a coordinator, or reads behind writes, unless nodes can ask for it in time.
-    pub fn attach_source_early(&mut self, level: Level) {
-        if level < BY_HASH_FROM {
-            self.attach_source();
         }
     }
 

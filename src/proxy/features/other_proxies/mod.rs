@@ -21,7 +21,6 @@ use crate::proxy::clients::{Acceptance, Action, Transaction, Unblock};
 use crate::proxy::forward::{Core, Router};
 use crate::proxy::leaders::{Nodes, roster};
 use crate::proxy::process::{ClientId, ClientRef, ClientView, INTERNAL_CLIENT, NodeIndex};
-use crate::topology::gates::LONG_LISTS_FROM;
 
 /// How long a client waits for the other proxies, plus two round trips.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -162,9 +161,7 @@ impl OtherProxies {
         let covers_all = |spec: &CommandSpec, args: Args<'_>| {
             query_for_other_proxies(&router.core, spec, args).is_some_and(|query| !query.unblocks())
         };
-        if !plan.is_some_and(|plan| plan.any_local(covers_all))
-            || router.backend.nodes.enabled_level() < LONG_LISTS_FROM
-        {
+        if !plan.is_some_and(|plan| plan.any_local(covers_all)) {
             return Ok(());
         }
         let request = request_of(&[b"CLIENT", b"LIST"]);
@@ -273,7 +270,7 @@ impl OtherProxies {
             if let Some((unblock, &view)) = unblock.zip(found.first()) {
                 let deadline = router.core.env.now() + router.core.env.settings().limits.request_deadline;
                 self.unblocking.push(ForwardedUnblock { query, view: view.clone(), unblock, deadline });
-            } else if is_cut && router.backend.nodes.level() >= LONG_LISTS_FROM {
+            } else if is_cut {
                 send_answer(router, &query, &[&ClientView { id: CUT_MARK, ..ClientView::default() }]);
             } else {
                 send_answer(router, &query, &found);

@@ -17,7 +17,7 @@ use crate::proxy::commands::ClientFilter;
 use crate::proxy::process::{ClientId, ClientRef, ClientView};
 use crate::proxy::routing::Backend;
 use crate::topology::Level;
-use crate::topology::gates::{CLIENT_QUERIES_FROM, PROXY_REQUESTS_FROM};
+use crate::topology::gates::PROXY_REQUESTS_FROM;
 
 /// One proxy contributes at most this much to another's `CLIENT LIST`.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
@@ -75,7 +75,7 @@ pub struct QueryResult<'a> {
 impl ClientQuery {
     /// The feature level from which other proxies execute it.
     pub const fn level(&self) -> Level {
-        if matches!(self.effect, Effect::Pause { .. }) { PROXY_REQUESTS_FROM } else { CLIENT_QUERIES_FROM }
+        if matches!(self.effect, Effect::Pause { .. }) { PROXY_REQUESTS_FROM } else { Level::OLDEST }
     }
 
     pub fn only_lists(&self) -> bool {

@@ -14,7 +14,7 @@ use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYT
 use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
 use crate::proxy::routing::{Backend, Destination, Router, advise_once};
-use crate::topology::gates::{BY_HASH_FROM, GUARDS_FROM, KEYS_READ_FROM, LOGGED_MESSAGES_FROM};
+use crate::topology::gates::LOGGED_MESSAGES_FROM;
 use crate::topology::{Database, Slot};
 
 /// A function is resolved when its call is queued, but libraries change only at `EXEC`.
@@ -63,11 +63,11 @@ impl Scripts {
             must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
         let (database, in_multi) = (router.next_selection(id).database, client.session.in_multi());
         let is_unplaced = key_count == 0 && !database.is_whole();
-        // A node's own port pins the sources of its calls, so it needs no feature level.
-        let may_omit = client.session.transaction().filter(|_| in_multi).is_none_or(|transaction| {
-            (!B::RETRIES || router.backend.enabled_level() >= BY_HASH_FROM)
-                && transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX
-        });
+        let may_omit = client
+            .session
+            .transaction()
+            .filter(|_| in_multi)
+            .is_none_or(|transaction| transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX);
         let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
         let analysis = callee.analysis();
@@ -89,9 +89,9 @@ impl Scripts {
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && may_stray && router.backend.forwards_calls(),
             is_traced: !in_multi && router.core.env.server_state().is_monitored(),
-            reports_reads: client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast)
-                && router.backend.enabled_level() >= KEYS_READ_FROM,
-            may_lock: router.backend.coordinates() == Some(true),
+            reports_reads: B::HAS_MESSAGES
+                && client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast),
+            may_lock: B::COORDINATES,
             shortage: None,
             subscribers: &[],
             steps_limit: router.backend.script_steps(),
@@ -213,16 +213,14 @@ fn forecast<B: Backend>(
     args: Args<'_>,
     key_count: usize,
 ) -> Forecast {
-    let has_guards = router.backend.coordinates() == Some(true) && router.backend.enabled_level() >= GUARDS_FROM;
     let has_others = router.backend.forwards_calls();
     let keys = || args.from(3).take(key_count);
-    // Without guards, a cluster of one shard would lose its pipelining for the sake of a rare reshard.
-    if !has_guards && !has_others || callee.analysis().scope.proves(database, keys()) {
+    if !B::COORDINATES || callee.analysis().scope.proves(database, keys()) {
         return Forecast::Stays;
     }
     // The same script may also be called with keys that keep it in one slot.
     let is_usual = || !database.is_whole() && key_count > 0 && !are_tagged(keys());
-    if has_guards && has_others && callee.expects_stray() && args.bytes().len() <= COORDINATED_BYTES_MAX && is_usual() {
+    if has_others && callee.expects_stray() && args.bytes().len() <= COORDINATED_BYTES_MAX && is_usual() {
         Forecast::Strays
     } else {
         Forecast::MayStray

@@ -12,7 +12,6 @@ use crate::protocol::script::{Sha, registry_slot};
 use crate::proxy::clients::{Answer, Core, Deadline, RequestKey, ScriptAnswer, State};
 use crate::proxy::process::{Callee, ClientId, INTERNAL_CLIENT};
 use crate::proxy::routing::{Backend, Router};
-use crate::topology::gates::SHARING_FROM;
 
 impl Scripts {
     /// Succeeds once a lookup that started after the client's request arrived has been answered.
@@ -88,7 +87,7 @@ impl Scripts {
         script: &Arc<Callee>,
     ) {
         let is_given = matches!(spec.id, CommandId::Eval | CommandId::Eval_Ro);
-        if !is_given && !script.is_evictable() || router.backend.enabled_level() < SHARING_FROM {
+        if !is_given && !script.is_evictable() || !B::COORDINATES {
             return;
         }
         let core = &mut router.core;

@@ -193,7 +193,7 @@ fn search_context<'a>(
     let request = &core.requests[parent];
     let rights = core.clients[request.client].session.seat().map(|seat| &seat.user.rights);
     let room = merge_room(core);
-    let level = router.backend.nodes.level();
+    let level = router.backend.nodes.level().served();
     Context {
         spec,
         args,

@@ -9,12 +9,8 @@ use crate::protocol::search::{IndexList, ListMessage};
 use crate::protocol::wire::Wire;
 use crate::proxy::forward::Router;
 use crate::proxy::leaders::Nodes;
-use crate::topology::gates::SEARCH_FROM;
 
 pub(crate) fn poll_indexes(router: &mut Router) {
-    if router.backend.nodes.enabled_level() < SEARCH_FROM {
-        return;
-    }
     let Nodes { routing, links, .. } = &mut router.backend.nodes;
     let cache = &router.core.env.server_state().indexes;
     let list = cache.list();

@@ -22,7 +22,6 @@ use crate::protocol::search::{
 use crate::protocol::wire::Wire;
 use crate::proxy::process::IndexCache;
 use crate::topology::Level;
-use crate::topology::gates::INDEX_HEALTH_FROM;
 
 /// How often a command may find that its index has changed again.
 const LOOKUPS_MAX: u32 = 16;
@@ -166,8 +165,7 @@ impl Run {
             Stage::Change => Ok(Step::End(Outcome::Reply(b"+OK\r\n".to_vec()))),
             Stage::Statistics(plan) => {
                 let statistics = Statistics::sum(parts)?.encoded();
-                // The cluster's level may have risen since the first round.
-                let task = Task::results(plan.level, &statistics);
+                let task = Task::Results { level: cx.level, statistics: &statistics };
                 self.ask(Stage::Results(plan), task, SlotRuns::all(), cx)
             }
             Stage::Results(plan) => cx.room.run(|allowance| self.merge(&plan, parts, cx, allowance)),
@@ -202,15 +200,14 @@ impl Run {
         }
         let (stage, task) = match (cx.spec.id, &Vec::from_iter(cx.args.from(2))[..]) {
             (CommandId::FtSearch | CommandId::FtAggregate | CommandId::FtHybrid, words) => {
-                let plan = Box::new(Plan::of_command(cx.args.name(), words, definition, cx.level)?);
+                let plan = Box::new(Plan::of_command(cx.args.name(), words, definition)?);
                 if plan.needs_scores {
-                    (Stage::Statistics(plan), Task::statistics(cx.level))
+                    (Stage::Statistics(plan), Task::Statistics { level: cx.level })
                 } else {
-                    (Stage::Results(plan), Task::results(cx.level, &[]))
+                    (Stage::Results(plan), Task::Results { level: cx.level, statistics: &[] })
                 }
             }
-            (CommandId::FtInfo, []) if cx.level >= INDEX_HEALTH_FROM => (Stage::Counts, Task::Health),
-            (CommandId::FtInfo, []) => (Stage::Counts, Task::Counts),
+            (CommandId::FtInfo, []) => (Stage::Counts, Task::Health),
             (CommandId::FtTagVals, [name]) => {
                 let field = definition
                     .number_of(name)

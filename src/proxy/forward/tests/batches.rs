@@ -5,7 +5,6 @@ use super::*;
 use crate::protocol::internal::pubsub::FromHub;
 use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::topology::Level;
-use crate::topology::gates::BATCHES_FROM;
 
 const CROSS: &str = "RENAME @a @b;";
 
@@ -57,25 +56,24 @@ fn a_cross_shard_request_takes_the_requests_behind_it_along() {
         ("all", "DEL @a; DEL @b;".repeat(2), &[0; 4]),
         ("all", "DEL @a; DEL @b;".repeat(150), &[0, 256, 43]),
     ] {
-        let (mut w, c) = world(BATCHES_FROM, limit, &lines);
+        let (mut w, c) = world(Level::OLDEST, limit, &lines);
         assert_eq!(w.batch_sizes(), sizes, "{lines:.80}");
         assert_eq!(w.read(c).lines().count(), lines.matches(';').count());
         w.nothing_left();
     }
-    assert_eq!(world(Level(2), "all", &CROSS.repeat(6)).0.batch_sizes(), [0; 6]);
 }
 
 #[test]
 fn the_slot_budget_follows_lock_conflicts() {
     let lines: String = (0..100).map(|at| format!("RENAME {} {};", key_of(0, at), key_of(1, at))).collect();
-    let (mut w, _) = world(BATCHES_FROM, "4", &lines);
+    let (mut w, _) = world(Level::OLDEST, "4", &lines);
     let sizes = [Pace::Grow, Pace::Shrink, Pace::Grow, Pace::Grow].map(|pace| w.commit_items(100, pace).unwrap());
     assert_eq!(sizes, [8, 16, 4, 8]);
 }
 
 #[test]
 fn unanswered_items_follow_even_after_a_disconnect() {
-    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(40));
+    let (mut w, c) = world(Level::OLDEST, "4", &CROSS.repeat(40));
     w.frontend.client_broke(c);
     assert_eq!(w.commit_items(5, Pace::Grow), Some(40));
     assert_eq!(w.commit_items(0, Pace::Singly), Some(35));
@@ -85,7 +83,7 @@ fn unanswered_items_follow_even_after_a_disconnect() {
 
 #[test]
 fn a_retry_has_the_same_items_and_an_unknown_outcome_applies_to_all_of_them() {
-    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
+    let (mut w, c) = world(Level::OLDEST, "4", &CROSS.repeat(3));
     let first = w.take(0);
     w.send_together(c, CROSS);
     w.elect(0, 2);
@@ -98,7 +96,7 @@ fn a_retry_has_the_same_items_and_an_unknown_outcome_applies_to_all_of_them() {
 #[test]
 fn items_for_healthy_shards_survive_a_dead_coordinator_except_at_all() {
     for (limit, second) in [("4", "+OK"), ("all", "-UNAVAILABLE")] {
-        let (mut w, c) = world(BATCHES_FROM, limit, "");
+        let (mut w, c) = world(Level::OLDEST, limit, "");
         w.cut(0);
         w.send_together(c, &format!("{CROSS} DEL @b; {CROSS}"));
         w.outwait_deadline();
@@ -123,7 +121,7 @@ fn a_script_that_may_need_a_silent_shard_fails_only_the_scripts_behind_it() {
 
 #[test]
 fn a_killed_client_leaves_no_batch_behind() {
-    let (mut w, c) = world(BATCHES_FROM, "4", &CROSS.repeat(3));
+    let (mut w, c) = world(Level::OLDEST, "4", &CROSS.repeat(3));
     w.frontend.close_client(c);
     assert_eq!(w.batch_sizes(), [3]);
     w.nothing_left();
@@ -131,7 +129,7 @@ fn a_killed_client_leaves_no_batch_behind() {
 
 #[test]
 fn the_deadlines_of_items_that_go_singly_do_not_add_up() {
-    let (mut w, c) = world(BATCHES_FROM, "4", &format!("{CROSS} DEL @b; DEL @b; DEL @b; DEL @a"));
+    let (mut w, c) = world(Level::OLDEST, "4", &format!("{CROSS} DEL @b; DEL @b; DEL @b; DEL @a"));
     w.cut(1);
     w.commit_items(1, Pace::Singly);
     w.outwait_deadline();
@@ -152,7 +150,7 @@ fn a_subscriber_forms_batches_but_a_caching_client_does_not() {
 
 #[test]
 fn a_read_that_is_too_large_for_its_coordinator_goes_to_its_shards() {
-    let (mut w, c) = world(BATCHES_FROM, "all", &format!("{CROSS} MGET @a @b; DEL @a"));
+    let (mut w, c) = world(Level::OLDEST, "all", &format!("{CROSS} MGET @a @b; DEL @a"));
     assert_eq!(w.commit_items(1, Pace::Singly), Some(3));
     let parts = w.answer_all("*1\r\n$-1\r\n");
     assert!(parts.len() == 2 && !parts.iter().any(Got::is_write));
@@ -162,17 +160,14 @@ fn a_read_that_is_too_large_for_its_coordinator_goes_to_its_shards() {
 }
 
 #[test]
-fn a_batch_spans_databases_once_all_nodes_understand_that() {
+fn a_batch_spans_databases() {
     let lines = format!("{CROSS} {CROSS} SELECT 1; DEL @a; SELECT 0; {CROSS}");
-    for (level, sizes) in [(Level(6), &[2, 0, 0][..]), (Level(7), &[4])] {
-        let (mut w, _) = world(level, "all", &lines);
-        assert_eq!(w.batch_sizes(), sizes);
-    }
+    assert_eq!(world(Level::OLDEST, "all", &lines).0.batch_sizes(), [4]);
 }
 
 #[test]
 fn health_checks_and_labels_do_not_end_a_batch() {
     let lines = format!("{CROSS} INFO server; CLIENT SETNAME web; READWRITE;").repeat(3);
-    let (mut w, _) = world(BATCHES_FROM, "4", &lines);
+    let (mut w, _) = world(Level::OLDEST, "4", &lines);
     assert_eq!(w.batch_sizes(), [3]);
 }

@@ -2,12 +2,10 @@
 
 use super::*;
 use crate::protocol::internal::txn::LOOK_AGAIN;
-use crate::topology::gates::CROSS_SHARD_FROM;
 
 /// A client, and a key of each shard.
 fn world() -> (World, ClientId, [String; 2]) {
     let mut w = World::new();
-    w.change_catalog(|catalog| catalog.level = CROSS_SHARD_FROM);
     w.tick(1);
     let client = w.client();
     (w, client, [0, 1].map(|shard| key_of(shard, 1)))

@@ -3,7 +3,6 @@
 use super::deadlines::pass;
 use super::*;
 use crate::protocol::reports::measures::LoadReport;
-use crate::topology::{CatalogCommand, Level};
 
 /// What the slow log says of a write that is on its way to node 0 when `story` begins.
 fn after(story: impl FnOnce(&mut World, &Got)) -> String {
@@ -81,16 +80,10 @@ fn of_a_request_in_parts_the_last_is_the_slow_one() {
 }
 
 #[test]
-fn nodes_hear_each_report_once_from_level_1_on_and_again_when_they_are_back() {
+fn nodes_hear_each_report_once_and_again_when_they_are_back() {
     let mut w = World::new();
     let heard = |w: &World| w.nodes.iter().map(|node| node.loads).collect::<Vec<_>>();
     w.frontend.with_nodes(|nodes, _| nodes.offer_load(LoadReport::default().frame().unwrap()));
-    pass(&mut w, 200);
-    assert_eq!(heard(&w), [0, 0, 0]);
-    let mut raised = (*w.catalog).clone();
-    raised.apply(&CatalogCommand::Raise { level: Level(1), version: 1 });
-    w.catalog = Arc::new(raised);
-    w.frontend.learn_catalog(&w.catalog.clone());
     pass(&mut w, 500);
     assert_eq!(heard(&w), [1, 1, 1]);
     w.cut(2);

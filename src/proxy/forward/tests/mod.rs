@@ -152,7 +152,8 @@ impl World {
 
     fn with_errors(limits: WorkerLimits, outage_errors: OutageErrors) -> Self {
         let config = ShardsConfig::parse(FILE, "test").unwrap();
-        let catalog = Arc::new(Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new()));
+        let founded = Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new());
+        let catalog = Arc::new(Catalog { level: crate::topology::Level::OLDEST, ..founded });
         let settings = Settings {
             limits,
             request_limits: Limits::default(),

@@ -4,8 +4,6 @@ use super::moves::at;
 use super::*;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::script::{FunctionRecord, LibraryRecord, LookupReply, ScriptFlags, Sha, registry_slot};
-use crate::topology::Level;
-use crate::topology::gates::{CROSS_SHARD_FROM, GUARDS_FROM};
 
 const PROVEN: &str = "return redis.call('incr', KEYS[1])";
 const UNPROVEN: &str = "return redis.call('incr', ARGV[1])";
@@ -15,9 +13,8 @@ const STRAYED: &str = "@";
 const SKIPPED: &str = "@@";
 
 /// A client whose reads go to the leaders, two keys of the first shard, and one of the second.
-fn world(level: Level) -> (World, ClientId, [String; 3]) {
+fn world() -> (World, ClientId, [String; 3]) {
     let mut w = World::new();
-    w.change_catalog(|catalog| catalog.level = level);
     w.tick(1);
     let client = w.client();
     w.read_at_leaders(client);
@@ -79,17 +76,15 @@ fn guard((_, got): &(usize, Got)) -> Option<u64> {
 
 #[test]
 fn proven_calls_are_pipelined_over_all_shards_from_the_first() {
-    for level in [CROSS_SHARD_FROM, GUARDS_FROM] {
-        let (mut w, c, [a, _, z]) = world(level);
-        [&a, &z, &a].into_iter().for_each(|key| w.eval(c, PROVEN, key));
-        w.send(c, &["SET", &z, "1"]);
-        assert_eq!(w.sent().each_ref().map(guard), [None; 4]);
-    }
+    let (mut w, c, [a, _, z]) = world();
+    [&a, &z, &a].into_iter().for_each(|key| w.eval(c, PROVEN, key));
+    w.send(c, &["SET", &z, "1"]);
+    assert_eq!(w.sent().each_ref().map(guard), [None; 4]);
 }
 
 #[test]
 fn each_write_behind_an_unproven_call_is_guarded_by_the_one_before() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.send(c, &["SET", &a, "1"]);
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["SET", &b, "1"]);
@@ -104,7 +99,7 @@ fn each_write_behind_an_unproven_call_is_guarded_by_the_one_before() {
 
 #[test]
 fn an_unproven_call_is_not_in_flight_with_requests_for_another_shard() {
-    let (mut w, c, [a, _, z]) = world(GUARDS_FROM);
+    let (mut w, c, [a, _, z]) = world();
     w.send(c, &["SET", &z, "1"]);
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["GET", &z]);
@@ -118,7 +113,7 @@ fn every_kind_of_call_is_rerun_before_the_requests_behind_it() {
     let sha = String::from_utf8(Sha::of(UNPROVEN.as_bytes()).hex().into()).unwrap();
     let calls = [("EVAL", UNPROVEN), ("EVALSHA", &sha), ("FCALL", "f")];
     for ((command, callee), is_queued) in calls.into_iter().flat_map(|call| [(call, false), (call, true)]) {
-        let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+        let (mut w, c, [a, b, _]) = world();
         let call = [command, callee, "1", &a, "other"];
         let requests: &[&[&str]] = if is_queued { &[&["MULTI"], &call, &["EXEC"]] } else { &[&call] };
         requests.iter().for_each(|request| w.send(c, request));
@@ -139,7 +134,7 @@ fn every_kind_of_call_is_rerun_before_the_requests_behind_it() {
 
 #[test]
 fn a_read_only_call_is_rerun_before_later_reads_and_writes() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.send(c, &["EVAL_RO", UNPROVEN, "1", &a, "other"]);
     w.send(c, &["GET", &b]);
     w.send(c, &["INCR", &b]);
@@ -154,7 +149,7 @@ fn a_read_only_call_is_rerun_before_later_reads_and_writes() {
 
 #[test]
 fn a_rerun_waits_for_earlier_requests_that_are_retried() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.send(c, &["INCR", &b]);
     w.eval(c, UNPROVEN, &a);
     let [write, call] = w.sent();
@@ -167,7 +162,7 @@ fn a_rerun_waits_for_earlier_requests_that_are_retried() {
 
 #[test]
 fn a_new_leader_gets_the_same_guards() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["INCR", &b]);
     let first = w.sent::<2>();
@@ -182,7 +177,7 @@ fn a_new_leader_gets_the_same_guards() {
 
 #[test]
 fn a_write_that_may_have_been_skipped_guards_later_ones_after_its_call_is_answered() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["INCR", &b]);
     let [call, write] = w.sent();
@@ -199,7 +194,7 @@ fn a_write_that_may_have_been_skipped_guards_later_ones_after_its_call_is_answer
 
 #[test]
 fn a_move_that_divides_the_pipeline_makes_it_run_one_by_one() {
-    let (mut w, c, [a, b, _]) = world(GUARDS_FROM);
+    let (mut w, c, [a, b, _]) = world();
     w.eval(c, UNPROVEN, &a);
     w.send(c, &["INCR", &b]);
     let [call, write] = w.sent();
@@ -212,7 +207,7 @@ fn a_move_that_divides_the_pipeline_makes_it_run_one_by_one() {
 
 #[test]
 fn a_pipeline_for_one_slot_follows_it_as_a_whole() {
-    let (mut w, c, [a, ..]) = world(GUARDS_FROM);
+    let (mut w, c, [a, ..]) = world();
     (0..2).for_each(|_| w.eval(c, UNPROVEN, &a));
     w.sent::<2>().iter().for_each(|(node, got)| w.redirect(*node, got, Some(at(&a, 2, 9))));
     let again = w.sent::<2>();
@@ -220,19 +215,8 @@ fn a_pipeline_for_one_slot_follows_it_as_a_whole() {
 }
 
 #[test]
-fn without_guards_a_write_waits_for_the_call() {
-    let (mut w, c, [a, b, _]) = world(CROSS_SHARD_FROM);
-    w.eval(c, UNPROVEN, &a);
-    w.eval(c, UNPROVEN, &a);
-    w.send(c, &["INCR", &b]);
-    w.answer_in_turn(&[(false, ":1\r\n"), (false, STRAYED), (true, ":2\r\n"), (false, ":3\r\n")]);
-    assert_eq!(w.read(c), ":1\r\n:2\r\n:3\r\n");
-    w.nothing_left();
-}
-
-#[test]
 fn a_script_that_keeps_straying_takes_locks_from_the_start_until_it_stops() {
-    let (mut w, c, [a, ..]) = world(GUARDS_FROM);
+    let (mut w, c, [a, ..]) = world();
     let mut call = |turns: &[(bool, &str)]| {
         w.eval(c, UNPROVEN, &a);
         w.answer_in_turn(turns);

@@ -15,8 +15,7 @@ use crate::proxy::forward::Request;
 use crate::proxy::forward::blocked::Abandoned;
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::{CommandClass, ShardIndex};
-use crate::topology::gates::{GRANTS_FROM, OFFERS_FROM};
-use crate::topology::{Level, SessionId, Slot};
+use crate::topology::{SessionId, Slot};
 
 /// Shorter replies are not counted.
 pub const LARGE_REPLY_BYTES: usize = 1 << 10;
@@ -97,19 +96,16 @@ impl LargeReplies {
     }
 
     /// Returns the cancels to send at a periodic check, given the lowest write ID in use.
-    pub fn take_due(&mut self, low: u64, level: Level, routing: &RoutingTable) -> Vec<Abandoned> {
+    pub fn take_due(&mut self, low: u64, routing: &RoutingTable) -> Vec<Abandoned> {
         let mut cancels = self.take_stream_reads();
-        if level < OFFERS_FROM {
-            cancels.clear();
-        }
         self.writes.retain(|shard, replies| {
             let (slot, identity) = replies.newest;
             replies.received.retain(|(_, identity)| identity.id.sequence >= low);
             replies.quiet_checks = replies.quiet_checks.saturating_add(1);
-            if level < GRANTS_FROM || routing.owner(slot).and_then(|owner| routing.leader_node(owner)).is_none() {
+            if routing.owner(slot).and_then(|owner| routing.leader_node(owner)).is_none() {
                 return true;
             }
-            let is_quiet = level >= OFFERS_FROM && replies.bytes > 0 && replies.quiet_checks >= QUIET_CHECKS;
+            let is_quiet = replies.bytes > 0 && replies.quiet_checks >= QUIET_CHECKS;
             let is_due = (is_quiet || replies.bytes >= UNACKNOWLEDGED_BYTES_MAX) && identity.id.sequence < low;
             if is_due {
                 cancels.push((*shard, slot, Identity { low, ..identity }, CancelHow::Gone));

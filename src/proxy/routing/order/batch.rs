@@ -27,7 +27,6 @@ use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::route::KeyLocation;
 use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
-use crate::topology::gates::{BATCH_DATABASES_FROM, BATCHES_FROM};
 
 const ITEMS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;
@@ -150,7 +149,6 @@ impl<B: Backend> Router<B> {
     pub(super) fn may_batch(&self, id: ClientId) -> bool {
         let client = &self.core.clients[id];
         B::COORDINATES
-            && self.backend.enabled_level() >= BATCHES_FROM
             && client.protocol() == ClientProtocol::Redis
             && client.session.tracking().is_none()
             && !self.core.env.server_state().is_monitored()
@@ -175,8 +173,7 @@ impl<B: Backend> Router<B> {
             (Some(_), CommandId::Quit | CommandId::Reset) => false,
             // It is only queued, unless it goes to the script registry.
             (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
-            (None, CommandId::Multi) => true,
-            (None, CommandId::Select) => self.backend.enabled_level() >= BATCH_DATABASES_FROM,
+            (None, CommandId::Multi | CommandId::Select) => true,
             (None, _) if is_tie_breaker(spec, args) => false,
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
@@ -351,7 +348,6 @@ impl<B: Backend> Router<B> {
         let mut database = selection.database;
         for request in batch.items.iter().map(|item| &self.core.requests[item.key]) {
             if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
-                debug_assert!(self.backend.enabled_level() >= BATCH_DATABASES_FROM, "an older node would misread it");
                 database = request.selection.database;
                 put_select(&mut body, database);
             }

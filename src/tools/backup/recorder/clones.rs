@@ -29,7 +29,6 @@ use crate::tools::backup::manifest::WriterHeartbeat;
 use crate::tools::backup::{Archive, BackupError, Manifest};
 use crate::topology::ShardId;
 use crate::topology::catalog::backups::{BackupChange, RefusedBackup};
-use crate::topology::gates::REFUSED_BACKUPS_FROM;
 
 /// A writer counts as stopped once its next manifest is this late.
 const OVERDUE: Duration = Duration::from_secs(10);
@@ -211,7 +210,7 @@ impl<'a> CloneCheck<'a> {
         let elapsed = self.cluster.clock.now().since(self.began);
         let is_recent = |report: &BackupReport| {
             // A process that was displaced reports that it has stopped, and may be restarted at once.
-            let has_stopped = report.health.as_ref().is_some_and(|health| health.state == BackupState::Stopped);
+            let has_stopped = report.health.state == BackupState::Stopped;
             Duration::from_millis(report.ago_ms) < if has_stopped { elapsed } else { elapsed + REPORTED_WITHIN }
         };
         Some(reports.iter().any(|report| report.id == backup && is_recent(report)))
@@ -221,12 +220,8 @@ impl<'a> CloneCheck<'a> {
     async fn remember(&self, backup: RefusedBackup) {
         let mut has_logged = false;
         loop {
-            let recorded = if self.cluster.catalog().level < REFUSED_BACKUPS_FROM {
-                Err(format!("that needs feature level {REFUSED_BACKUPS_FROM}"))
-            } else {
-                self.cluster.change_backups(BackupChange::Refuse { backup: backup.clone(), is_refused: true }).await
-            };
-            let Err(reason) = recorded else { return };
+            let refusal = BackupChange::Refuse { backup: backup.clone(), is_refused: true };
+            let Err(reason) = self.cluster.change_backups(refusal).await else { return };
             if !self.options.follows {
                 return tracing::warn!("the cluster cannot record that it was refused: {reason}");
             }

@@ -32,7 +32,7 @@ use crate::cluster::client::operator::Operator;
 use crate::net::{Entropy, lock};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::backups::BackupState;
-use crate::topology::gates::{BACKUP_SETTINGS_FROM, BACKUPS_FROM};
+use crate::topology::gates::BACKUP_SETTINGS_FROM;
 use crate::topology::{Catalog, ClusterId, ShardId, ShardsConfig};
 
 /// The polling interval for the catalog.
@@ -111,12 +111,6 @@ pub async fn record(
     options: BackupOptions,
     stop: StopSignals,
 ) -> Result<Recorded, BackupError> {
-    if catalog.level < BACKUPS_FROM {
-        return Err(BackupError::Refused(format!(
-            "backups need level {BACKUPS_FROM}, and the cluster is at {}: `pontoon upgrade` says what to do",
-            catalog.level
-        )));
-    }
     let cluster = ReadCluster { path: Some(path.into()), ..ReadCluster::new(operator, file, catalog) };
     record_except(Vec::new(), (archive, Some(destination)), cluster, options, stop).await
 }
@@ -182,11 +176,6 @@ pub(super) async fn record_except(
 }
 
 impl Recorder {
-    /// The archive, for writing.
-    fn archive(&self) -> Archive {
-        self.archive.at_level(self.cluster.catalog().level)
-    }
-
     /// The retention period. A one-off backup removes restore points only if it was given one.
     fn keep(&self, manifest: &Manifest) -> Option<Duration> {
         let stored = manifest.keep_ms.map_or(KEEP_DEFAULT, Duration::from_millis);
@@ -227,7 +216,7 @@ impl Recorder {
         if *self.losses.borrow() != manifest.lost {
             manifest.lost = self.losses.borrow().clone();
             let marked = manifest.clone();
-            self.archive().run(move |archive| marked.replace(archive)).await?;
+            self.archive.run(move |archive| marked.replace(archive)).await?;
         }
         Ok(scrubber)
     }
@@ -357,7 +346,7 @@ impl Recorder {
             self.found = self.archive.run(|archive| archive.store().list()).await?;
         }
         let take = move |archive: &Archive| Ok(manifest.write_over(archive, &versions)?.then_some(manifest));
-        let Some(manifest) = self.archive().run(take).await? else { return Ok(None) };
+        let Some(manifest) = self.archive.run(take).await? else { return Ok(None) };
         self.committed.send_replace(Arc::new(manifest.clone()));
         Ok(Some(manifest))
     }

@@ -329,7 +329,8 @@ impl<'a> SpanRecording<'a> {
     fn begin_copy(&mut self) {
         let (first_segment, next_shard) = (self.manifest.next_segment, self.ends.next_shard);
         let Recorder { cluster, options, .. } = self.recorder;
-        let (cluster, archive, bytes_per_second) = (cluster.clone(), self.recorder.archive(), options.bytes_per_second);
+        let (cluster, archive, bytes_per_second) =
+            (cluster.clone(), self.recorder.archive.clone(), options.bytes_per_second);
         let positions = self.ends.last.iter().map(|(shard, last)| (*shard, last.index)).collect_map();
         let copier = Copier {
             cluster,
@@ -399,7 +400,7 @@ impl<'a> SpanRecording<'a> {
     async fn upload(&mut self, name: String, segment: Vec<u8>) -> Result<(), BackupError> {
         let bytes = segment.len();
         let began = self.now();
-        self.recorder.archive().run(move |archive| archive.write(&name, &segment)).await?;
+        self.recorder.archive.run(move |archive| archive.write(&name, &segment)).await?;
         let possible_bytes = bytes as f64 * UPLOAD_TIME.div_duration_f64(self.now().since(began));
         let least =
             if possible_bytes < bytes as f64 { SLOW_SEGMENT_BYTES } else { SEGMENT_BYTES.min(2 * self.runs_bytes_max) };
@@ -415,7 +416,7 @@ impl<'a> SpanRecording<'a> {
             let found = if tidies { archive.store().list()? } else { found };
             next.replace(archive).map(|()| (next, found))
         };
-        let (next, found) = self.recorder.archive().run(commit).await?;
+        let (next, found) = self.recorder.archive.run(commit).await?;
         self.recorder.committed.send_replace(Arc::new(next.clone()));
         *self.manifest = next;
         self.tell();
@@ -424,7 +425,7 @@ impl<'a> SpanRecording<'a> {
         let may_remove = self.manifest.orphans_until_ms.is_none() || self.recorder.keep(self.manifest).is_some();
         if may_remove && !others.is_empty() {
             // Remove in the background: a day's segments take minutes.
-            let removal = expiry::remove(self.recorder.archive(), others);
+            let removal = expiry::remove(self.recorder.archive.clone(), others);
             if self.recorder.options.follows { drop(self.tails.spawn(removal)) } else { removal.await }
         }
         Ok(())
@@ -484,7 +485,7 @@ impl<'a> SpanRecording<'a> {
         // The store may have been emptied since the scrubber's last listing.
         let manifest = self.manifest.clone();
         lock(shutdown).set_listing(true);
-        let is_stored = self.recorder.archive().run(move |archive| manifest.is_latest_stored(archive)).await;
+        let is_stored = self.recorder.archive.run(move |archive| manifest.is_latest_stored(archive)).await;
         lock(shutdown).set_listing(false);
         self.has_lost_objects = !is_stored?;
         lock(shutdown).note_listed(self.now());

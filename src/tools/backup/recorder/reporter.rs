@@ -17,7 +17,6 @@ use crate::tools::backup::BackupError;
 use crate::tools::backup::link::{PATIENCE, ReadCluster};
 use crate::tools::backup::manifest::{LogEnds, Manifest};
 use crate::topology::catalog::backups::{BackupChange, BackupRecord};
-use crate::topology::gates::{BACKUP_RECORDS_FROM, OUTDATED_FILES_FROM};
 use crate::topology::{LogIndex, Release, ShardId};
 
 /// The maximum interval between reports to the nodes.
@@ -164,11 +163,10 @@ impl Reporter {
     /// A node that misses a report only retains more entries than necessary, until the next one.
     async fn report(&self) {
         let facts = self.facts.borrow().clone();
-        let health = Some(facts.health(&self.options, self.cluster.clock.wall().get()));
+        let health = facts.health(&self.options, self.cluster.clock.wall().get());
         let Facts { backup, stored, next_shard, until_ms, .. } = facts;
         let until_ms = until_ms.filter(|_| self.destination.is_some());
-        let is_reported = self.cluster.catalog().level >= OUTDATED_FILES_FROM;
-        let file_trouble = if is_reported { self.cluster.file_trouble() } else { None };
+        let file_trouble = self.cluster.file_trouble();
         let request = ControlRequest::Backup(BackupProgress {
             backup,
             stored,
@@ -176,7 +174,7 @@ impl Reporter {
             until_ms,
             health,
             file_trouble,
-            release: Some(Release::own()),
+            release: Release::own(),
         });
         self.cluster.operator.ask_all_within(&self.cluster.nodes(), &request, PATIENCE).await;
     }
@@ -206,11 +204,11 @@ impl Reporter {
             (it.until_ms..=it.until_ms.map(|until_ms| until_ms + RECORDED_MS)).contains(&own.until_ms)
                 && *it == BackupRecord { until_ms: it.until_ms, ..own.clone() }
         };
-        catalog.level >= BACKUP_RECORDS_FROM && !catalog.backups.iter().any(is_recent)
+        !catalog.backups.iter().any(is_recent)
     }
 
     async fn record(&self, supersedes: bool) -> Result<(), String> {
-        if self.cluster.catalog().level < BACKUP_RECORDS_FROM || self.destination.is_none() {
+        if self.destination.is_none() {
             return Ok(());
         }
         self.cluster.change_backups(BackupChange::Record { record: self.own_record(), supersedes }).await

@@ -37,7 +37,7 @@ pub fn lost_shards(catalog: &Catalog, reports: &[NodeReport]) -> Result<Vec<Shar
                 copies the data for a new cluster";
             return Err(BackupError::Refused(reason.to_owned()));
         } else if !is_lost(shard, reports) && stopped::is_stopped(shard.id, reports) {
-            stopped::check(catalog, shard, reports)?;
+            stopped::check(shard, reports)?;
         } else if !is_lost(shard, reports) && !planted::is(Bug::LeaderlessCalledLost) {
             return Err(BackupError::Refused(format!(
                 "shard {} has no leader, but may not be lost: start all its nodes, and give --disk-lost to those whose \

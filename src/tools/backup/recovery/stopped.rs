@@ -15,8 +15,7 @@ use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::poison::{ApplyFailure, EntryPlace, PoisonEntry};
 use crate::tools::backup::link::{BackupLink, UNEXPECTED};
 use crate::tools::backup::{BackupError, Position, Skips};
-use crate::topology::gates::POISON_RECORDS_FROM;
-use crate::topology::{Catalog, ShardId, ShardRecord};
+use crate::topology::{ShardId, ShardRecord};
 
 /// Whether a poison entry or a seal keeps one of a shard's replicas from applying its log.
 pub fn is_stopped(shard: ShardId, reports: &[NodeReport]) -> bool {
@@ -25,21 +24,15 @@ pub fn is_stopped(shard: ShardId, reports: &[NodeReport]) -> bool {
 }
 
 /// Checks that a stopped shard without a leader may be replaced.
-pub(super) fn check(catalog: &Catalog, shard: &ShardRecord, reports: &[NodeReport]) -> Result<(), BackupError> {
+pub(super) fn check(shard: &ShardRecord, reports: &[NodeReport]) -> Result<(), BackupError> {
     let has_answered = |id| reports.iter().flat_map(|report| &report.replicas).any(|replica| replica.replica == id);
     let silent = shard.all_replicas().find(|it| !has_answered(it.id) && !planted::is(Bug::SilentReplicaIgnored));
-    let obstacle = match silent {
-        Some(replica) => format!(
-            "its replica on {} does not answer, and may have applied the entry: start that node, with --disk-lost if \
-             its disk is gone",
-            replica.node
-        ),
-        None if catalog.level < POISON_RECORDS_FROM => format!(
-            "replacing it needs feature level {POISON_RECORDS_FROM}: run `pontoon upgrade --finish`, and restart its nodes"
-        ),
-        None => return Ok(()),
-    };
-    Err(BackupError::Refused(format!("shard {} has stopped at an entry, but {obstacle}", shard.name)))
+    let Some(replica) = silent else { return Ok(()) };
+    Err(BackupError::Refused(format!(
+        "shard {} has stopped at an entry, but its replica on {} does not answer, and may have applied the entry: start that \
+         node, with --disk-lost if its disk is gone",
+        shard.name, replica.node
+    )))
 }
 
 impl Survivor {

@@ -10,7 +10,6 @@ use crate::tools::backup::copier::{Copier, NotTaken};
 use crate::tools::backup::link::{BackupLink, ReadCluster, UNEXPECTED};
 use crate::tools::backup::{Archive, BackupError, Skips, objects};
 use crate::tools::workspace::Workspace;
-use crate::topology::gates::POISON_RECORDS_FROM;
 use crate::topology::{LogIndex, NodeName, ShardId, Term};
 
 /// What the nodes of a lost shard have left of it.
@@ -75,11 +74,7 @@ impl Survivors {
         }
         if found.newest_state().is_none() {
             let stateless = found.replicas.iter().filter(|it| it.last.is_some());
-            let cure = match catalog.level < POISON_RECORDS_FROM {
-                true => "`pontoon upgrade --finish` and then a restart",
-                false => "a restart",
-            };
-            let reason = |it: &Survivor| format!("node {} needs {cure} to load the shard again", it.target.node);
+            let reason = |it: &Survivor| format!("node {} needs a restart to load the shard again", it.target.node);
             found.unread.extend(stateless.map(reason));
         }
         found

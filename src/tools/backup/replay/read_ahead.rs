@@ -80,16 +80,16 @@ mod tests {
     use super::*;
     use crate::storage::Disk;
     use crate::tools::backup::BackupStore;
-    use crate::topology::Level;
 
     #[test]
     fn fewer_large_objects_are_fetched_and_a_failed_fetch_changes_nothing() {
         const LARGE: usize = 8 << 20;
         let dir = tempfile::tempdir().unwrap();
-        // This feature level stores objects uncompressed.
-        let archive = Archive::new(BackupStore::directory(Disk::system(), dir.path()), None).at_level(Level(1));
+        let archive = Archive::new(BackupStore::directory(Disk::system(), dir.path()), None);
+        // Random bytes are not compressed.
+        let mut random = crate::random::Random::new(1);
         for (name, bytes) in [("0", 10), ("1", 11), ("2", LARGE), ("3", 13)] {
-            archive.write(name, &vec![0; bytes]).unwrap();
+            archive.write(name, &Vec::from_iter((0..bytes).map(|_| random.next() as u8))).unwrap();
         }
         assert_eq!(archive.store().try_get("2", BYTES_MAX / FETCHES_MAX), None);
 

@@ -427,16 +427,6 @@ fn the_manifest_a_check_and_a_restore_agree_on_what_is_left_after_any_two_losses
 }
 
 #[test]
-fn a_cluster_that_may_be_rolled_back_gets_the_old_format() {
-    let world = World::new([0; 3]);
-    for (level, head) in [(Level(1), "pontoon backup 1\n"), (Level(2), "pontoon backup 2\n")] {
-        world.archive.at_level(level).write("a", b"content").unwrap();
-        assert!(world.archive.store().get("a").unwrap().unwrap().starts_with(head.as_bytes()));
-        assert_eq!(world.archive.read("a").unwrap(), b"content");
-    }
-}
-
-#[test]
 fn a_crash_at_any_step_leaves_the_old_backup_or_the_new() {
     let mut seen = Vec::new();
     for step in 1..18 {

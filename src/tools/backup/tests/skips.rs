@@ -153,7 +153,6 @@ fn x5_a_stopped_shard_is_replaced_only_if_every_replica_answers() {
     let mut catalog = Catalog { level: Level::NEWEST, ..catalog() };
     assert_eq!(judge(&catalog, "failed"), Ok(vec![B]));
     assert!(refusal(judge(&catalog, "ahead")).contains("may not be lost"));
-    assert!(refusal(judge(&Catalog { level: Level(3), ..catalog.clone() }, "failed")).contains("feature level 4"));
     let silent = ReplicaRecord { id: ReplicaId(99), ..catalog.shards[1].replicas[0].clone() };
     catalog.shards[2].replicas.push(silent);
     assert!(refusal(judge(&catalog, "failed")).contains("its replica on n does not answer"));

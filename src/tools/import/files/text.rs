@@ -3,9 +3,9 @@
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, Result, ensure};
+use encoding_rs::{Encoding, UTF_8};
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The non-blank lines, trimmed.
 pub struct TextLines<R> {
@@ -27,12 +27,13 @@ impl<R: BufRead> TextLines<R> {
             if self.text.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line)? == 0 {
                 return Ok(None);
             }
-            let is_wide = self.number == 1
-                && (self.line.contains(&0) || matches!(self.line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]));
+            // Concatenated files have marks on later lines too.
+            let (encoding, mark_bytes) = Encoding::for_bom(&self.line).unwrap_or((UTF_8, 0));
+            let is_wide = self.number == 1 && (encoding != UTF_8 || self.line.contains(&0));
             ensure!(!is_wide, "it is UTF-16 or binary: save it as UTF-8");
             ensure!((self.line.len() as u64) < LINE_BYTES_MAX, "line {} is longer than 64 KiB", self.number);
-            if self.line.starts_with(BYTE_ORDER_MARK) {
-                self.line.drain(..BYTE_ORDER_MARK.len());
+            if encoding == UTF_8 {
+                self.line.drain(..mark_bytes);
             }
             ensure!(
                 !self.line.trim_ascii().contains(&b'\r'),

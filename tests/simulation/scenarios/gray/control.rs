@@ -98,7 +98,7 @@ pub fn suspects(world: &World) -> Suspects {
     Suspects::of(&Reports::from_iter((0..world.members.len()).filter_map(|node| report_of(world, node))))
 }
 
-/// What `upgrade --may-stop` would say.
+/// What `may-stop` would say.
 pub fn may_stop(world: &World, node: usize) -> bool {
     let suspects = suspects(world);
     world.catalog.data_shards().iter().filter(|shard| world.homes(shard.id).contains(&node)).all(|shard| {

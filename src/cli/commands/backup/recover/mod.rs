@@ -26,7 +26,6 @@ use crate::tools::backup::recovery::{Recovery, Rescue, Salvage, Salvaged, Surviv
 use crate::tools::backup::{Archive, BackupError, BackupStore, Manifest, RestoreTarget, Skips};
 use crate::tools::workspace::Workspace;
 use crate::topology::catalog::recovery::RecoveryRun;
-use crate::topology::gates::RECOVERY_FROM;
 use crate::topology::{Catalog, LogTime, ShardId, ShardRecord, ShardsConfig};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -211,12 +210,6 @@ impl<'a> Run<'a> {
         if lost.is_empty() {
             return args.output.show(&RecoveryReport::default(), "no shard is lost");
         }
-        ensure!(
-            catalog.level >= RECOVERY_FROM,
-            "--in-place needs feature level {RECOVERY_FROM}, and the cluster is at {}: `pontoon upgrade` says how to \
-             get there, and `pontoon recover DIR` works at any level",
-            catalog.level
-        );
         let (recovery, mut workspace) = (self.recovery(lost.clone()), workspace(&args.work)?);
         let (summaries, mut salvage) = (recovery.summaries().await?, Salvage::default());
         for (shard, summary) in &summaries {

@@ -11,7 +11,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
 }
 
 fn of(backup: &BackupSummary, now_ms: u64) -> Option<Trouble> {
-    let url = backup.destination.as_ref()?;
+    let url = &backup.destination;
     let (what, advice) = match backup.health.state {
         BackupState::OneOff | BackupState::Starting | BackupState::Running => return None,
         BackupState::Stopped => (

@@ -7,7 +7,6 @@ use crate::protocol::prose::joined;
 use crate::protocol::reports::poison::{OTHER_HISTORY, PoisonEntry, PoisonReport};
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
-use crate::topology::gates::POISON_RECORDS_FROM;
 
 const RESTART: &str = "start its nodes with more memory if their logs ask for it, or else with a release that does not \
                        have the bug: recovery is automatic then";
@@ -47,27 +46,20 @@ fn of_shard(facts: &ClusterFacts<'_>, shard: &ShardHealth<'_>) -> Option<Trouble
         }
         (true, true) => "the other replicas have got past the entry: move the sealed one to another node".to_owned(),
         (false, true) => "run `pontoon recover --in-place` again, with the same flags".to_owned(),
-        (false, false) => way_out(facts, shard, entry?, &replicas),
+        (false, false) => way_out(shard, entry?, &replicas),
     };
     Some(Trouble::new(TroubleKind::PoisonEntry, &shard.record.name, says, advice))
 }
 
-fn way_out(
-    facts: &ClusterFacts<'_>,
-    shard: &ShardHealth<'_>,
-    entry: &PoisonEntry,
-    replicas: &[(&NodeName, &PoisonReport)],
-) -> String {
+fn way_out(shard: &ShardHealth<'_>, entry: &PoisonEntry, replicas: &[(&NodeName, &PoisonReport)]) -> String {
     if shard.is_catalog() {
         return format!("{RESTART}. Otherwise `pontoon recover DIR` copies the data for a new cluster");
     } else if entry.summary.as_ref().is_some_and(|summary| !summary.is_skippable) {
         return format!("{RESTART}. This entry cannot be skipped");
     }
-    let upgrade = (facts.status.level < POISON_RECORDS_FROM).then(|| "run `pontoon upgrade --finish`, ".to_owned());
     let stale = replicas.iter().filter(|(_, report)| !report.has_state || shard.leader.is_some());
     let stale = Some(joined(stale.map(|(node, _)| node))).filter(|nodes| !nodes.is_empty());
-    let restart = stale.map(|nodes| format!("restart {nodes} one at a time, "));
-    let steps: String = upgrade.into_iter().chain(restart).collect();
+    let steps = stale.map(|nodes| format!("restart {nodes} one at a time, ")).unwrap_or_default();
     format!(
         "{RESTART}. To skip the entry instead, stop the client that sent it, {steps}and run \
          `pontoon recover --in-place --skip {}`, which first shows what may be lost",

@@ -50,7 +50,7 @@ fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let of_nodes = facts.gathered.reports().filter_map(|node| Some((node.node.as_str(), node.file_trouble.clone()?)));
     let of_proxies = facts.status.proxies.iter().filter_map(|proxy| Some((&*proxy.name, proxy.file_trouble.clone()?)));
     let backups = facts.status.backups.iter();
-    let of_backups = backups.filter_map(|it| Some((it.destination.as_deref()?, it.file_trouble.clone()?)));
+    let of_backups = backups.filter_map(|it| Some((it.destination.as_str(), it.file_trouble.clone()?)));
     let of_backups = of_backups.map(|(url, reason)| {
         let says = format!("the shards.toml of the backup in {url} is not the accepted file: {reason}");
         Trouble::new(TroubleKind::FileRefused, url, says, FILE_ADVICE)
@@ -90,12 +90,15 @@ fn certificates<'a>(
 }
 
 fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
-    let level = facts.gathered.catalog.as_ref()?.level;
+    let catalog = facts.gathered.catalog.as_ref()?;
+    let level = catalog.level;
     let releases =
         || facts.gathered.reports().map(|node| &node.release).chain(facts.status.proxies.iter().map(|it| &it.release));
     let versions: BTreeSet<&str> = releases().map(|release| &*release.version).collect();
     let newest = releases().map(|release| release.level).max()?;
-    let (says, advice) = if versions.len() > 1 {
+    let (says, advice) = if let Some(says) = crate::cli::status::upgrade::unraised(facts.gathered, catalog) {
+        (says, "`pontoon upgrade` shows what to do next")
+    } else if versions.len() > 1 {
         (
             format!("processes run different releases: {}", named(versions)?),
             "`pontoon upgrade` shows which to replace next",

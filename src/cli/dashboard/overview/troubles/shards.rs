@@ -9,7 +9,6 @@ use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
 use crate::topology::compact::CollectMap;
-use crate::topology::gates::RECOVERY_FROM;
 
 /// An election among available voters is not a problem until it has taken this long.
 const ELECTION_MS: u64 = 1000;
@@ -26,7 +25,7 @@ impl ClusterFacts<'_> {
     pub(in crate::cli::dashboard::overview) fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
         let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
-        // Nodes of older releases do not report when the leader was lost.
+        // Without insights, it is unknown when the leader was lost.
         let lasts = shard.lacking() > 0 || is_late || shard.is_unrecoverable || self.insights.is_empty();
         shard.leader.is_none() && lasts && !self.gathered.is_silent()
     }
@@ -102,7 +101,7 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
 
 /// Names the command that leads out of a loss. A disk that was not declared lost may only be unmounted, so that comes first.
 fn way_out(facts: &ClusterFacts<'_>, lost: &[&ShardHealth<'_>]) -> String {
-    let is_in_place = facts.status.level >= RECOVERY_FROM && !lost.iter().any(|shard| shard.is_catalog());
+    let is_in_place = !lost.iter().any(|shard| shard.is_catalog());
     let had_replica = |node: &&&NodeName| lost.iter().any(|shard| shard.record.any_replica_on(node).is_some());
     let first = match named(facts.connectivity.strangers.iter().filter(had_replica)) {
         Some(nodes) => {

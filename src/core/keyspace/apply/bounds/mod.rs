@@ -20,7 +20,7 @@ use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route};
 use crate::protocol::errors;
 use crate::protocol::excess::{Excess, GROWTH_BYTES_MAX, GROWTH_WHILE_FULL_BYTES_MAX};
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::{REQUEST_BOUNDS_FROM, WORK_COUNTED_FROM};
+use crate::topology::history::{REQUEST_BOUNDS_FROM, WORK_COUNTED_FROM};
 use crate::topology::{Database, Level};
 
 /// A reply is first only measured beyond this size, so that one that would be too long is never built. Any single value fits.

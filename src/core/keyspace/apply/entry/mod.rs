@@ -44,7 +44,7 @@ use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::identity::{CancelHow, IDENTITY_BYTES, Identity};
 use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
-use crate::topology::gates::{CEILINGS_FROM, DETACHING_FROM, TIERED_FROM};
+use crate::topology::history::{CEILINGS_FROM, DETACHING_FROM, TIERED_FROM};
 use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
 
 const KIND_WRITE: u8 = 1;

@@ -26,7 +26,7 @@ use crate::protocol::internal::txn::{SKIPPED, had_no_effect};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
 use crate::random::Random;
-use crate::topology::gates::REQUEST_BOUNDS_FROM;
+use crate::topology::history::REQUEST_BOUNDS_FROM;
 use crate::topology::{LogTime, Selection, Slot, WriteId};
 
 impl ReplyCache {

@@ -12,7 +12,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::BITFIELD_BOUNDED_FROM;
+use crate::topology::history::BITFIELD_BOUNDED_FROM;
 
 pub const COMMANDS: Commands = &[("bitfield", Write(bitfield)), ("bitfield_ro", Read(bitfield_ro))];
 

@@ -6,7 +6,7 @@ use crate::keyspace::value::{INTEGER_TEXT_BYTES_MAX, Text, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[("bitop", Write(bitop))];
 

@@ -8,7 +8,7 @@ use crate::keyspace::value::SortedSet;
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 const NO_MEMBER: &str = "ERR could not decode requested zset member";
 const COUNT_NOT_POSITIVE: &str = "ERR COUNT must be > 0";

@@ -9,7 +9,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::FIELD_OPTIONS_FROM;
+use crate::topology::history::FIELD_OPTIONS_FROM;
 
 /// The error for a field count that does not match the fields that follow.
 pub const FIELD_COUNT: &str = "ERR numfields should be greater than 0 and match the provided number of fields";

@@ -4,7 +4,7 @@ use super::registers::{Observation, REGISTERS};
 use super::sketch::{DENSE_BYTES, Sketch};
 use super::sparse::RankRun;
 use crate::keyspace::call::{CommandResult, Commands, ErrorReply, Word, Write, WriteCall};
-use crate::topology::gates::QUOTED_WHOLE_FROM;
+use crate::topology::history::QUOTED_WHOLE_FROM;
 
 pub const COMMANDS: Commands = &[("pfdebug", Write(pfdebug))];
 

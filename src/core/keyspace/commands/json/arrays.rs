@@ -6,7 +6,7 @@ use super::{budget_for, check_surplus, child_count, path_at};
 use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, integer};
 use crate::keyspace::value::Json;
 use crate::keyspace::value::json::{Kind, Node};
-use crate::topology::gates::JSON_8_8_FROM;
+use crate::topology::history::JSON_8_8_FROM;
 
 pub const COMMANDS: Commands = &[
     ("json.arrappend", Write(|call| insert(call, None, 3, "json.arrappend"))),

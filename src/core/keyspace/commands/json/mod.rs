@@ -30,7 +30,7 @@ use crate::keyspace::value::{Collection, Json, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::JSON_8_8_FROM;
+use crate::topology::history::JSON_8_8_FROM;
 
 pub const COMMANDS: &[Commands] =
     &[arrays::COMMANDS, get::COMMANDS, inspect::COMMANDS, scalars::COMMANDS, set::COMMANDS];

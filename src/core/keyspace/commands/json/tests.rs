@@ -2,7 +2,7 @@
 
 use crate::keyspace::call::meter;
 use crate::keyspace::tests::{apply, converse, newest, whole};
-use crate::topology::gates::{MODULE_TYPES_FROM, REDIS_8_FROM};
+use crate::topology::history::{MODULE_TYPES_FROM, REDIS_8_FROM};
 
 fn level_4() -> crate::keyspace::Keyspace {
     let mut keyspace = whole();

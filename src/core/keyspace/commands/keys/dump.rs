@@ -11,7 +11,8 @@ use crate::keyspace::store::slot_time::SlotTime;
 use crate::keyspace::value::{Collection, ExpireAt, Stream, Value};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::{LATER_PAYLOADS_FROM, NEWER_PAYLOADS_FROM, READ_COUNTS_FROM};
+use crate::topology::gates::{LATER_PAYLOADS_FROM, READ_COUNTS_FROM};
+use crate::topology::history::NEWER_PAYLOADS_FROM;
 use crate::topology::{EvictionPolicy, Level};
 
 pub const COMMANDS: Commands =

@@ -6,7 +6,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{ExpireAt, Value, shifted};
 use crate::protocol::errors;
 use crate::topology::Database;
-use crate::topology::gates::DATABASES_FROM;
+use crate::topology::history::DATABASES_FROM;
 
 pub const COMMANDS: Commands =
     &[("rename", Write(rename)), ("renamenx", Write(renamenx)), ("copy", Write(copy)), ("move", Write(move_key))];

@@ -3,7 +3,7 @@
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
 use crate::keyspace::call::{CommandResult, Commands, NOT_OF_A_SHARD, Write, WriteCall};
 use crate::protocol::command::swapped_databases;
-use crate::topology::gates::SWAP_FROM;
+use crate::topology::history::SWAP_FROM;
 
 pub const COMMANDS: Commands = &[("swapdb", Write(swapdb))];
 

@@ -13,7 +13,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::script::registry_slot;
 use crate::protocol::search::REGISTRY_KEY;
 use crate::protocol::{errors, glob};
-use crate::topology::gates::SEARCH_FROM;
+use crate::topology::history::SEARCH_FROM;
 use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands = &[

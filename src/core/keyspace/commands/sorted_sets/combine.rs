@@ -17,7 +17,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_double;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[
     ("zunionstore", Write(|call| combine_and_store(call, Operation::Union))),

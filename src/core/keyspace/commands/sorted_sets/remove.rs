@@ -6,7 +6,7 @@ use crate::keyspace::call::{CommandResult, Commands, Write, WriteCall, meter};
 use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::SortedSet;
 use crate::topology::Level;
-use crate::topology::gates::FREE_TRIMS_FROM;
+use crate::topology::history::FREE_TRIMS_FROM;
 
 /// Fewer members are always removed from a sorted set one by one.
 const REBUILT_MEMBERS_MIN: u64 = 128;

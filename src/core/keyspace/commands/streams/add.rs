@@ -11,7 +11,8 @@ use crate::planted::{self, Bug};
 use crate::protocol::errors;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::{READ_COUNTS_FROM, REDIS_8_FROM};
+use crate::topology::gates::READ_COUNTS_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 pub const COMMANDS: Commands =
     &[("xadd", Write(xadd)), ("xtrim", Write(xtrim)), ("xdel", Write(xdel)), ("xsetid", Write(xsetid))];

@@ -8,7 +8,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Consumer, ConsumerGroup, Stream, StreamId};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::topology::gates::{ENTRIES_READ_CAPPED_FROM, REDIS_8_FROM};
+use crate::topology::history::{ENTRIES_READ_CAPPED_FROM, REDIS_8_FROM};
 
 pub const COMMANDS: Commands = &[("xgroup", Write(xgroup))];
 

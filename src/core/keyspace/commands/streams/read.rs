@@ -16,7 +16,7 @@ use crate::protocol::command::StreamRead;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 pub const COMMANDS: Commands = &[
     ("xread", ReadOrBlock(xread, &BlockingCommand { attempt: try_xread, awaited: AwaitedType::Stream, moves: false })),

@@ -8,7 +8,7 @@ use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Level;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {

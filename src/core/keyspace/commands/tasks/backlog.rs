@@ -10,7 +10,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{Queue, TaskSpot};
 use crate::keyspace::{KeyWriter, Store};
 use crate::topology::LogTime;
-use crate::topology::gates::UNBATCHED_FROM;
+use crate::topology::history::UNBATCHED_FROM;
 
 /// The batch size: how many due tasks one step moves.
 pub const ADVANCED_MAX: usize = 16_384;

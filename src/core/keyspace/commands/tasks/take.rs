@@ -18,7 +18,7 @@ use crate::protocol::command::TakeRequest;
 use crate::protocol::queue_parts::PartedName;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, elements, integer};
-use crate::topology::gates::DETACHING_FROM;
+use crate::topology::history::DETACHING_FROM;
 use crate::topology::{Database, Slot};
 
 pub const COMMANDS: Commands =

@@ -9,7 +9,7 @@ use crate::keyspace::{Served, WaiterLink};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::identity::CancelHow;
 use crate::random::Random;
-use crate::topology::gates::DETACHING_FROM;
+use crate::topology::history::DETACHING_FROM;
 use crate::topology::{Level, LogIndex, Selection, Spread};
 
 /// Few slots, so that moves meet.

@@ -1,12 +1,11 @@
-//! What feature level 7 adds to the language of search.
+//! The less common parts of the language of search.
 
 use super::*;
 use crate::keyspace::tests::newest;
 use crate::topology::Slot;
-use crate::topology::gates::SEARCH_FROM;
 
 /// Each case is a line of the form `request -> start of the reply`. It must hold with and without an index, in one part and
-/// with a part for each key. At level 6, it must be refused.
+/// with a part for each key.
 #[track_caller]
 fn check(schema: &str, writes: &[&str], cases: &str) {
     let mut keyspace = newest();
@@ -20,7 +19,6 @@ fn check(schema: &str, writes: &[&str], cases: &str) {
             let reply = whole().ask(line);
             assert!(reply.starts_with(expected), "{line}: {reply}");
             assert_eq!(split.ask(line), reply, "{line}");
-            assert!(!Searcher { level: SEARCH_FROM, ..whole() }.ask(line).starts_with('['), "{line}");
         }
         keep(&mut keyspace, std::slice::from_ref(&definition));
         build_all(&mut keyspace, UNLIMITED);

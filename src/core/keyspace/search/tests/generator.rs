@@ -15,7 +15,6 @@ use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
 use crate::test_size::sampled_or;
 use crate::topology::Slot;
-use crate::topology::gates::SEARCH_FROM;
 
 /// The hash tags. The helper for scripts declares a key with the first.
 const TAGS: [&str; 4] = ["t", "u", "v", "w"];
@@ -220,7 +219,6 @@ impl<'a> World<'a> {
             rounds: vec![SlotRuns::all().without(&late), late],
             definition: &self.definition,
             forks: self.random.below(40) == 0,
-            level: pick(&mut self.random, &[SEARCH_FROM, Level::NEWEST, Level::NEWEST, Level::NEWEST]),
         };
 
         let mut hits = Vec::from_iter(
@@ -237,7 +235,7 @@ impl<'a> World<'a> {
 
         let check_rejection = |parts: &[&[u8]]| {
             let (counts, health) = IndexCounts::sum(parts)?;
-            let named = health.unwrap().rejection.map(|(key, _)| documents[str::from_utf8(key).unwrap()].is_rejected());
+            let named = health.rejection.map(|(key, _)| documents[str::from_utf8(key).unwrap()].is_rejected());
             assert_eq!(named, (counts.rejected > 0).then_some(true));
             Ok(counts)
         };
@@ -260,7 +258,6 @@ impl<'a> World<'a> {
         let line = format!("{} PARAMS 2 q {} DIALECT 2", pick(&mut self.random, &lines), blob(&[1.0, 2.0]));
         let scorer = pick(&mut self.random, &["TFIDF", "TFIDF.DOCNORM", "BM25", "DISMAX", "BM25STD.TANH"]);
         let line = match self.random.below(8) {
-            _ if indexed.level == SEARCH_FROM => line,
             0 => format!("{line} SCORER {scorer}"),
             1 => format!(
                 "FT.HYBRID i SEARCH '{text}' VSIM @v $q COMBINE RRF 2 WINDOW 2 PARAMS 2 q {}",
@@ -269,7 +266,7 @@ impl<'a> World<'a> {
             2 if !self.schema.is_json => format!("FT.SEARCH i '{text}' HIGHLIGHT SUMMARIZE LEN {offset} DIALECT 2"),
             _ => line,
         };
-        let scanned = Searcher { level: indexed.level, ..Searcher::of(&self.scanned, &self.definition) };
+        let scanned = Searcher::of(&self.scanned, &self.definition);
         if self.random.below(8) == 0 {
             assert_eq!(indexed.tags(0), scanned.tags(0));
         }

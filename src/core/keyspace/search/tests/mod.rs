@@ -114,18 +114,11 @@ struct Searcher<'a> {
     rounds: Vec<SlotRuns>,
     definition: &'a Definition,
     forks: bool,
-    level: Level,
 }
 
 impl<'a> Searcher<'a> {
     fn of(keyspace: &'a Keyspace, definition: &'a Definition) -> Self {
-        Self {
-            shards: std::slice::from_ref(keyspace),
-            rounds: vec![SlotRuns::all()],
-            definition,
-            forks: false,
-            level: Level::NEWEST,
-        }
+        Self { shards: std::slice::from_ref(keyspace), rounds: vec![SlotRuns::all()], definition, forks: false }
     }
 
     fn parts<R>(
@@ -175,18 +168,19 @@ impl<'a> Searcher<'a> {
     fn ask(&self, line: &str) -> String {
         let mut out = Vec::new();
         let done = with_words(line, |words| {
-            let plan = Plan::of_command(words[0], &words[2..], self.definition, self.level)?;
+            let plan = Plan::of_command(words[0], &words[2..], self.definition)?;
             let statistics = if plan.needs_scores {
-                self.parts(words, Task::statistics(self.level), Statistics::sum)?.encoded()
+                self.parts(words, Task::Statistics { level: Level::NEWEST }, Statistics::sum)?.encoded()
             } else {
                 Vec::new()
             };
             let allowance = &mut Allowance::new(usize::MAX);
             let reply = &mut ReplyWriter::new(&mut out, false);
-            self.parts(words, Task::results(self.level, &statistics), |parts| match &plan.output {
-                Output::Hits(page) => merge_hits(&plan, page, parts, allowance, reply),
-                Output::Rows(aggregation) => {
-                    merge_rows(&plan, aggregation, parts, allowance).map(|mut rows| rows.write_next(usize::MAX, reply))
+            self.parts(words, Task::Results { level: Level::NEWEST, statistics: &statistics }, |parts| {
+                match &plan.output {
+                    Output::Hits(page) => merge_hits(&plan, page, parts, allowance, reply),
+                    Output::Rows(aggregation) => merge_rows(&plan, aggregation, parts, allowance)
+                        .map(|mut rows| rows.write_next(usize::MAX, reply)),
                 }
             })
         });

@@ -7,7 +7,7 @@ use crate::keyspace::call::meter;
 use crate::keyspace::tests::newest;
 use crate::protocol::reports::indexes::IndexesReport;
 use crate::random::Random;
-use crate::topology::gates::SEARCH_FROM;
+use crate::topology::history::SEARCH_FROM;
 
 const LIMITS: BuildLimits =
     BuildLimits { graphs: GraphThresholds { vectors_min: 64, exact_max: 50, width_min: 32 }, ..UNLIMITED };
@@ -242,7 +242,7 @@ fn an_index_from_before_level_7_keeps_its_exact_searches() {
         let stored = Definition::decode(altered.canonical()).unwrap();
         assert_eq!(Vec::from_iter(stored.graph_fields().map(|(field, _)| field)), graphs);
         assert_eq!(shown(stored.canonical()).starts_with("[ON HASH "), level == SEARCH_FROM);
-        let plan = with_words(&range, |words| Plan::parse(words, false, &stored, Level::NEWEST)).unwrap();
+        let plan = with_words(&range, |words| Plan::parse(words, false, &stored)).unwrap();
         assert_eq!(plan.query.ranges[0].options.is_approximate, level > SEARCH_FROM);
     }
 }

@@ -164,17 +164,10 @@ fn patterns_and_tags_score_like_words_unless_the_query_has_vectors() {
 }
 
 #[test]
-fn only_words_score_at_feature_level_6_and_equal_scores_need_no_statistics() {
-    let mut keyspace = newest();
-    let definition = create(&mut keyspace, "SCHEMA t TEXT g TAG");
-    write(&mut keyspace, "HSET a t 'foo bar' g x");
-    let released = Searcher { level: Level(6), ..Searcher::of(&keyspace, &definition) };
-    let query = "ba* @g:{x} foo";
-    assert_eq!(released.ask(&format!("FT.AGGREGATE i '{query}' ADDSCORES")), "[1 [__score 0.287682072452]]");
-    let statistics = released.parts(&[b"FT.SEARCH", b"i", query.as_bytes()], Task::Statistics, Statistics::sum);
-    assert_eq!(statistics.unwrap().frequencies, [1]);
+fn equal_scores_need_no_statistics() {
+    let definition = create(&mut newest(), "SCHEMA t TEXT g TAG");
     for (line, expected) in [("'@g:{x} @g:{y} -foo'", false), ("@g:{x} WITHSCORES", true), ("@g:{x|y}", true)] {
-        let plan = with_words(line, |words| Plan::parse(words, false, &definition, Level::NEWEST)).unwrap();
+        let plan = with_words(line, |words| Plan::parse(words, false, &definition)).unwrap();
         assert_eq!(plan.needs_scores, expected, "{line}");
     }
 }

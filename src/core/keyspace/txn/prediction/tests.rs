@@ -143,7 +143,7 @@ fn experience_saves_rounds_and_changes_no_result() {
     let experience = Experience::default();
     let mut rounds_of = |jobs: [u32; 3]| {
         let members = jobs.map(|job| script(source, &["wait", &job.to_string()]));
-        let mut execution = Execution::new(members.to_vec(), Level::NEWEST, &owner);
+        let mut execution = Execution::new(members.to_vec(), &owner);
         execution.draw_on(&experience);
         let executed = complete(&mut pair.three, execution, &owner, usize::MAX);
         for (member, reply) in members.iter().zip(&executed.replies) {
@@ -166,7 +166,7 @@ fn experience_never_names_the_keys_of_an_earlier_attempt() {
     let experience = Experience::default();
     for target in ["out1", "out1", "out1", "out2", "out3"] {
         let member = script("return r('SINTERSTORE', KEYS[3], KEYS[1], KEYS[2])", &["a", "b", target]);
-        let mut execution = Execution::new(vec![member], Level::NEWEST, &|slot| ShardId(slot.number().into()));
+        let mut execution = Execution::new(vec![member], &|slot| ShardId(slot.number().into()));
         execution.draw_on(&experience);
         let executed = complete(&mut pair.three, execution, &|slot| ShardId(slot.number().into()), usize::MAX);
         assert_eq!(shown(&executed.replies[0]), ":1", "{target}");
@@ -354,7 +354,7 @@ fn a_group_defers_the_members_that_it_has_no_room_for() {
 fn a_shortage_fails_only_the_members_that_add_data() {
     let pair = Pair::new("");
     let members = ["SET a 1", "DEL a"].map(|line| multi(&[], &[command(line)], &["a"]));
-    let mut execution = Execution::new(members.into(), Level::NEWEST, &owner);
+    let mut execution = Execution::new(members.into(), &owner);
     let (mut keyspace, mut scratch) = (pair.three, ScratchKeyspace::default());
     let lock = lock(&mut keyspace, &[Slot::of_key(b"a")]);
     let mut trial = keyspace.trial(lock, 0).unwrap();
@@ -376,7 +376,7 @@ fn a_guess_locks_nothing_on_an_avoided_shard() {
     let dead = |slot| ShardId(if slot == Slot::of_key(b"fallback") { 2 } else { 1 });
     for avoids in [false, true] {
         let member = script("if r('STRLEN', r('GET', 'a')) == 0 then r('GET', 'fallback') end", &["a"]);
-        let mut execution = Execution::new(vec![member], Level::NEWEST, &dead);
+        let mut execution = Execution::new(vec![member], &dead);
         if avoids {
             execution.avoid(ShardId(2));
         }

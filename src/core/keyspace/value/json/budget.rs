@@ -10,7 +10,7 @@
 use super::pieces::SPLIT_BYTES;
 use super::{DEPTH_MAX, DOCUMENT_BYTES_MAX, JsonError, Node};
 use crate::topology::Level;
-use crate::topology::gates::JSON_8_8_FROM;
+use crate::topology::history::JSON_8_8_FROM;
 
 /// A command may cost this much, plus `COST_FACTOR` times the size of its documents and request.
 const BASE_COST: usize = 256 << 10;

@@ -34,7 +34,7 @@ pub(super) const CONNECTION: &[CommandSpec] = &[
                 .docs(CommandGroup::Connection, "2.4.0", "O(N) where N is the number of client connections",
                     "Describes all connections."),
             command("client|maint_notifications", -3).flags(&[NoScript, Loading, Stale]).categories(&[Connection])
-                .level(crate::topology::gates::ARRIVALS_FROM)
+                .level(crate::topology::history::ARRIVALS_FROM)
                 .docs(CommandGroup::Connection, "8.0.0", "O(1)", "Asks for a push message when a proxy joins."),
             command("client|no-evict", 3).flags(&[Admin, NoScript, Loading, Stale]).categories(&[Connection])
                 .docs(CommandGroup::Connection, "7.0.0", "O(1)", "Keeps the connection from being closed for its memory."),

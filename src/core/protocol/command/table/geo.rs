@@ -3,7 +3,7 @@
 use Category::Geo;
 
 use super::*;
-use crate::topology::gates::GEO_FROM;
+use crate::topology::history::GEO_FROM;
 
 const WRITES: &[Flag] = &[Write, DenyOom];
 const MAY_STORE: &[Flag] = &[Write, DenyOom, MovableKeys];

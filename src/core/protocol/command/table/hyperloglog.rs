@@ -1,7 +1,7 @@
 //! Commands on HyperLogLogs.
 
 use super::*;
-use crate::topology::gates::HYPERLOGLOG_FROM;
+use crate::topology::history::HYPERLOGLOG_FROM;
 
 const fn row(name: &'static str, arity: i8, flags: &[Flag], summary: &'static str) -> CommandSpec {
     let spec = command(name, arity).flags(flags).categories(&[Category::HyperLogLog]).level(HYPERLOGLOG_FROM);

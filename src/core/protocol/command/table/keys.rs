@@ -1,7 +1,7 @@
 //! Generic commands on keys of any type.
 
 use super::*;
-use crate::topology::gates::{DATABASES_FROM, SWAP_FROM};
+use crate::topology::history::{DATABASES_FROM, SWAP_FROM};
 
 #[rustfmt::skip]
 const SWAPDB: CommandSpec = command("swapdb", 3).flags(&[Write, Fast]).categories(&[Keyspace, Dangerous])

@@ -1,7 +1,7 @@
 //! Pub/sub commands. With Redis servers as shards, the rows in `foreign` route them instead.
 
 use super::*;
-use crate::topology::gates::MESSAGES_FROM;
+use crate::topology::history::MESSAGES_FROM;
 
 /// Cluster clients route by these.
 const CHANNEL: &[KeySpec] = &[key(1, &[NotKey])];

@@ -1,7 +1,7 @@
 //! Redis's commands for persistence, replication and Sentinel. Pontoon's shards persist, replicate and fail over automatically.
 
 use super::*;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 const NOT_FOLLOWED: &str = "Not supported: shards replicate automatically.";
 

@@ -1,7 +1,7 @@
 //! Scripts and functions. With Redis servers as shards, the rows in `foreign` route them instead.
 
 use super::*;
-use crate::topology::gates::{REDIS_8_FROM, SCRIPTS_FROM};
+use crate::topology::history::{REDIS_8_FROM, SCRIPTS_FROM};
 
 const READ_WRITE: &[KeySpec] = &[counted_keys(2, &[Rw, Access, Update])];
 const READ_ONLY: &[KeySpec] = &[counted_keys(2, &[Ro, Access])];

@@ -1,7 +1,7 @@
 //! Commands about the server; `MEMORY USAGE` alone goes to a shard.
 
 use super::*;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 #[rustfmt::skip]
 pub(super) const SERVER: &[CommandSpec] = &[

@@ -2,7 +2,7 @@
 
 use super::Category::{Blocking as Blocks, Stream};
 use super::*;
-use crate::topology::gates::{REDIS_8_FROM, STREAMS_FROM};
+use crate::topology::history::{REDIS_8_FROM, STREAMS_FROM};
 
 const VARIES: &[&str] = &["nondeterministic_output"];
 const READS: &[KeySpec] = &[key(1, &[Ro, Access])];

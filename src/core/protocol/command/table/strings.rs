@@ -1,7 +1,7 @@
 //! Commands on strings and on the bits in them.
 
 use super::*;
-use crate::topology::gates::REDIS_8_FROM;
+use crate::topology::history::REDIS_8_FROM;
 
 #[rustfmt::skip]
 pub(super) const STRINGS: &[CommandSpec] = &[

@@ -12,7 +12,7 @@ pub(super) const TRANSACTIONS: &[CommandSpec] = &[
             "Executes the queued commands, all or none, unless a watched key was changed."),
     command("multi", 1).flags(&[NoScript, Loading, Stale, Fast, AllowBusy]).categories(&[Transaction])
         .docs(CommandGroup::Transactions, "1.2.0", "O(1)", "Starts a transaction."),
-    command("once", 3).flags(&[Write, DenyOom, NoScript, Fast]).categories(&[Transaction]).level(crate::topology::gates::ONCE_FROM)
+    command("once", 3).flags(&[Write, DenyOom, NoScript, Fast]).categories(&[Transaction]).level(crate::topology::history::ONCE_FROM)
         .keys(&[key(1, &[Rw, Access, Update])]).one_shard()
         .docs(CommandGroup::Transactions, "8.8.0", "O(N) where N is the size of the transaction's reply.",
             "Makes a transaction count once: keeps its reply in a key, and returns that reply if it is sent again."),

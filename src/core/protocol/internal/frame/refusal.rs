@@ -1,8 +1,7 @@
 //! Refusals: a replica's response that it will not serve a request.
 
 use super::{FrameError, Kind, put_message, u64_at};
-use crate::topology::gates::{BACKPRESSURE_FROM, OFFERS_FROM};
-use crate::topology::{Epoch, Level, ReplicaId, ShardId, Slot, SlotLocation};
+use crate::topology::{Epoch, ReplicaId, ShardId, Slot, SlotLocation};
 
 /// Why a replica did not answer a request. All but [`Unknown`](Self::Unknown) and
 /// [`Forgotten`](Self::Forgotten) promise that nothing was changed.
@@ -89,18 +88,6 @@ impl RefusalReason {
         )
     }
 
-    /// The closest reason that a proxy of this feature level knows.
-    pub fn known_at(self, level: Level) -> Self {
-        match self {
-            Self::TooLong if level < OFFERS_FROM => Self::Busy,
-            _ if level >= BACKPRESSURE_FROM => self,
-            _ if self.is_timeout() => Self::DeadlinePassed,
-            Self::Backpressure => Self::Busy,
-            Self::DiskFull if level.is_first() => Self::Busy,
-            _ => self,
-        }
-    }
-
     /// The name in logs and metrics.
     pub const fn name(self) -> &'static str {
         match self {
@@ -179,18 +166,6 @@ impl Refusal {
 mod tests {
     use super::super::HEADER_BYTES;
     use super::*;
-
-    #[test]
-    fn older_proxies_get_only_reasons_that_they_know() {
-        for reason in RefusalReason::ALL {
-            assert!(reason.known_at(Level(0)) as u8 <= RefusalReason::NoSource as u8);
-            assert!(reason.known_at(Level(1)) as u8 <= RefusalReason::NoSource as u8);
-            assert_eq!(reason.known_at(Level(1)).is_timeout(), reason.is_timeout());
-            let before_offers = if reason == RefusalReason::TooLong { RefusalReason::Busy } else { reason };
-            assert_eq!([2, 5].map(|level| reason.known_at(Level(level))), [before_offers; 2]);
-            assert_eq!(reason.known_at(OFFERS_FROM), reason);
-        }
-    }
 
     #[test]
     fn refusals_read_back_what_they_wrote() {

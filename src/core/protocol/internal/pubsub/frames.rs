@@ -5,8 +5,7 @@ use std::time::Duration;
 use super::{NoticeKind, TopicKind};
 use crate::protocol::internal::frame::{FrameError, Kind, put_message};
 use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::gates::{DRAINED_FEEDS_FROM, OFFERS_FROM};
-use crate::topology::{Level, SessionId, ShardId};
+use crate::topology::{SessionId, ShardId};
 
 /// Identifies the feed of messages that a node relays. The catalog has no feed, so its ID is available.
 pub const RELAY: ShardId = ShardId::CATALOG;
@@ -65,17 +64,6 @@ wire_enum! {
         Drained { feed: ShardId } = 7,
         /// What all channels and patterns of this worker may take on the node. Until it is sent, there is no limit.
         Allowance { bytes: u64 } = 8,
-    }
-}
-
-impl FromHub<'_> {
-    /// Whether a worker that supports this feature level can decode it.
-    pub fn is_known_at(&self, level: Level) -> bool {
-        match self {
-            Self::Drained { .. } => level >= DRAINED_FEEDS_FROM,
-            Self::Allowance { .. } => level >= OFFERS_FROM,
-            _ => true,
-        }
     }
 }
 

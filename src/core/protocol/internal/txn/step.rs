@@ -18,7 +18,7 @@ wire_enum! {
         /// Coordinator: discards these [decisions](LockDecision), which are listed without their write sets.
         Forget { decisions: &'a [u8] } = 3,
         /// Coordinator: the commit record of a group. Like `Decide`, but for several [members](DecidedWrite), which commit together or not
-        /// at all. From `GROUPS_FROM` on.
+        /// at all.
         DecideGroup { attempt: u64, members: &'a [u8], decisions: &'a [u8] } = 4,
     }
 }

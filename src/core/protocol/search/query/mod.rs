@@ -16,12 +16,10 @@ use std::sync::Arc;
 use super::arguments::Arguments;
 use super::text::Language;
 use super::{Definition, QUERY_BYTES_MAX, Scorer, SearchResult, VectorOptions, errors};
-use crate::topology::Level;
 
 /// The options of a request that affect how its query is read.
 #[derive(Debug)]
 pub(super) struct Syntax<'a> {
-    pub level: Level,
     pub is_second_dialect: bool,
     pub is_verbatim: bool,
     pub scorer: Scorer,
@@ -31,9 +29,8 @@ pub(super) struct Syntax<'a> {
 }
 
 impl<'a> Syntax<'a> {
-    pub fn new(level: Level, language: Language) -> Self {
+    pub fn new(language: Language) -> Self {
         Self {
-            level,
             is_second_dialect: false,
             is_verbatim: false,
             scorer: Scorer::Bm25,

@@ -11,7 +11,6 @@ use crate::protocol::search::arguments::amount_of;
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::{starts_with_escape, unescape};
 use crate::protocol::search::{Definition, FieldFlag, FieldType, QUERY_BYTES_MAX};
-use crate::topology::gates::{SEARCH_EXTENSIONS_FROM, TERM_SCORES_FROM};
 
 const CLAUSES_MAX: usize = 10_000;
 /// Object mappers put parentheses around each pair of conditions, so a list of values takes a level for each.
@@ -82,7 +81,7 @@ impl<'a> Parser<'a> {
         }
         // A filter must not take neighbours out of the order of their distances.
         let has_vectors = self.query.nearest.is_some() || !self.query.ranges.is_empty();
-        self.query.scores_patterns = self.syntax.level >= TERM_SCORES_FROM && !has_vectors;
+        self.query.scores_patterns = !has_vectors;
         self.query.scores_tags = self.query.scores_patterns;
         self.query.has_classic_scores = self.syntax.scorer.is_classic();
         self.skip_separators();
@@ -139,7 +138,7 @@ impl<'a> Parser<'a> {
 
     /// Whether a text field extends over a `|`, and a `-` over further operands, as they do in dialect 1.
     fn has_wide_prefixes(&self) -> bool {
-        !self.syntax.is_second_dialect && self.syntax.level >= SEARCH_EXTENSIONS_FROM
+        !self.syntax.is_second_dialect
     }
 
     fn peek_sign(&self) -> Option<u8> {

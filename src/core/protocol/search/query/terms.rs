@@ -5,7 +5,6 @@ use super::scanner::syntax_error;
 use super::{Clause, Form, Needle, Pattern, Scope, Term, Wild, Word};
 use crate::protocol::search::text::{self, STEMMED_BYTES_MIN, TERM_END};
 use crate::protocol::search::{FieldFlag, SearchResult};
-use crate::topology::gates::EXACT_WORD_SCORES_FROM;
 
 const FUZZY_DISTANCE_MAX: usize = 3;
 
@@ -69,7 +68,7 @@ impl<'a> Parser<'a> {
         if !self.syntax.scorer.is_classic() {
             let stemmed = clause_of(self.word_number(spelling.clone(), true));
             let has_stems = scope.iter().any(|field| !self.definition.fields[*field].has(FieldFlag::NoStem));
-            if self.syntax.level < EXACT_WORD_SCORES_FROM || !has_stems {
+            if !has_stems {
                 return Some(stemmed);
             }
             let exact = Clause::Optional(clause_of(self.word_number(spelling, false)).into());

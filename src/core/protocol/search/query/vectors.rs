@@ -6,7 +6,7 @@ use crate::protocol::search::arguments::{Arguments, amount_of, count_of, keyword
 use crate::protocol::search::errors::{self, SearchResult};
 use crate::protocol::search::text::unescape;
 use crate::protocol::search::{FieldType, RESULTS_MAX, VectorOptions};
-use crate::topology::gates::APPROXIMATE_INDEXES_FROM;
+use crate::topology::history::APPROXIMATE_INDEXES_FROM;
 
 impl Probe {
     pub fn of(field: usize, options: VectorOptions, blob: &[u8]) -> SearchResult<Self> {

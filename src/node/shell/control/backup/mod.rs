@@ -20,21 +20,19 @@ use self::births::Arriving;
 pub use self::births::UploadLock;
 pub use self::recovery::seed_replica;
 use self::spill::PieceReceiver;
+use super::NO_REPLICA;
 use super::spill_file::SpillPlace;
-use super::{NO_REPLICA, registration};
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
 use crate::net::{Moment, spawn_blocking};
-use crate::node::answers::Ticket;
 use crate::node::limits::reclaiming::FrozenCopies;
 use crate::node::replica::Replica;
-use crate::node::shell::runtime::{Node, SharedNode, background, handshake, snapshot_transfer};
+use crate::node::shell::runtime::{SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;
 use crate::protocol::internal::backup::{ANSWERED_BYTES, BackupAnswer, BackupRequest};
-use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::wire::Wire;
-use crate::topology::{CatalogCommand, Level, LogIndex, ShardId};
+use crate::topology::{LogIndex, ShardId};
 
 /// How long the peer may be silent. It may be waiting for its backup store.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -81,16 +79,6 @@ pub async fn serve(
     if let Some(unfinished) = conversation.arriving {
         spawn_blocking(move || drop(unfinished));
     }
-}
-
-/// Proposes a command that the catalog's replicas know from feature level `needed` on.
-pub fn propose_from(needed: Level, node: &mut Node, ticket: Ticket, command: &CatalogCommand) {
-    let level = node.supervisor().level();
-    if level >= needed {
-        return registration::propose(node, ticket, command);
-    }
-    let reply = ControlReply::Error(format!("that needs level {needed}, and it is at {level}"));
-    super::answer(node, ticket, &reply);
 }
 
 impl Conversation {

@@ -39,7 +39,7 @@ pub async fn summarize(shared: &SharedNode, shard: ShardId, lost: Vec<ShardId>) 
 }
 
 pub async fn seal(shared: &SharedNode, shard: ShardId) -> Result<(), String> {
-    let record = with_replica(shared, shard, |replica, _| replica.seal()).await?;
+    let record = with_replica(shared, shard, |replica, _| Ok(replica.seal())).await?;
     let files = shared.borrow().data().poison_files().clone();
     let saved = spawn_blocking(move || files.save(shard, &record)).await.map_err(|error| error.to_string())?;
     saved.map_err(|error| error.to_string())

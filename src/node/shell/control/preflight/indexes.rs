@@ -3,7 +3,6 @@
 use crate::protocol::internal::control::{Hindrance, ReplicaReport};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::script::registry_slot;
-use crate::topology::gates::SEARCH_FROM;
 use crate::topology::{Catalog, Database};
 
 fn obstacle(catalog: &Catalog) -> Option<&'static str> {
@@ -16,7 +15,7 @@ fn obstacle(catalog: &Catalog) -> Option<&'static str> {
 
 /// The new setting that search does not work with, if any.
 pub fn ending_setting(before: &Catalog, after: &Catalog) -> Option<&'static str> {
-    obstacle(after).filter(|_| before.level >= SEARCH_FROM && obstacle(before).is_none())
+    obstacle(after).filter(|_| obstacle(before).is_none())
 }
 
 pub fn hindrance(catalog: &Catalog, setting: &str, replicas: &[ReplicaReport]) -> Option<Hindrance> {

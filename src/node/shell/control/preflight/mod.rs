@@ -29,7 +29,7 @@ use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
-use crate::topology::gates::CONFIRMATIONS_FROM;
+use crate::topology::history::LAST_PRICED;
 use crate::topology::placement::{Avoidance, FirstMembers};
 use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, NodeName, ShardName, ShardsConfig, ShardsFile};
 use needs::{Found, FoundNodes, Needs};
@@ -40,9 +40,6 @@ const CHECKS_MAX: usize = 16;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a blocked result is cached. Shorter than any proposer's retry interval.
 const FRESH: Duration = Duration::from_millis(500);
-
-/// The origin of the edits of `pontoon user`. Those of watched files contain a colon.
-const USER_COMMAND: &str = "user";
 
 /// A file that is being checked.
 struct Inquiry {
@@ -110,7 +107,7 @@ pub fn handle_proposal(preflight: &mut Preflight, node: &mut Node, ticket: Ticke
     }
 }
 
-/// Why a valid file cannot be the next edit, if it cannot. Earlier releases, and processes that start with the file, still propose it.
+/// Why a valid file cannot be the next edit, if it cannot. Processes that start with the file still propose it.
 fn unfit(node: &Node, text: &str) -> Option<String> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let accepted = node.supervisor().catalog().map_or(0, |catalog| catalog.version);
@@ -298,24 +295,20 @@ fn propose(node: &mut Node, tickets: &[Ticket], (text, first_members): (String, 
         let reply = ControlReply::Decided(outcome);
         return tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
     }
-    if let Some(reason) = unconfirmed_opening(node, &text).filter(|_| origin != USER_COMMAND) {
-        return refuse(node, tickets, reason);
-    }
-    let level = node.supervisor().catalog().map_or(Level::FIRST, |catalog| catalog.level);
+    let level = node.supervisor().catalog().map_or(Level::OLDEST, |catalog| catalog.level);
     registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level, first_members }]);
 }
 
 /// A file that needs a higher feature level waits for it. Other nodes than the leader redirect the proposal instead.
 fn lacking_level(node: &Node, text: &str) -> Option<CatalogOutcome> {
     let catalog = led_catalog(node).filter(|catalog| catalog.level < Level::NEWEST)?;
-    let reason = catalog.lacks_level_for(&ShardsConfig::parse(text, "shards.toml").ok()?)?;
+    // Apply would judge the file by the rules of an old release.
+    let reason = if catalog.level < LAST_PRICED {
+        "the cluster's feature level is about to be raised".to_owned()
+    } else {
+        catalog.lacks_level_for(&ShardsConfig::parse(text, "shards.toml").ok()?)?
+    };
     Some(CatalogOutcome::Unready { version: catalog.version, reason })
-}
-
-/// The check that apply cannot make while older releases may run. Their `pontoon user` writes no confirmation, so that command is exempt.
-fn unconfirmed_opening(node: &Node, text: &str) -> Option<String> {
-    let catalog = led_catalog(node).filter(|catalog| catalog.level < CONFIRMATIONS_FROM)?;
-    catalog.unconfirmed_opening(&ShardsConfig::parse(text, "shards.toml").ok()?)
 }
 
 fn refuse(node: &mut Node, tickets: &[Ticket], reason: String) {

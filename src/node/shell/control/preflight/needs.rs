@@ -350,14 +350,16 @@ mod tests {
             let welcome = Welcome { cluster, node, incarnation, keeps_leases: false, start: None, release };
             Found::of(Some(catalog), Ok(ControlReply::Identity(welcome)))
         };
-        assert_eq!(found(&catalog, "n1", known, Release::default()), Found::Here);
         assert_eq!(found(&catalog, "n1", Incarnation(3), Release::own()), Found::Another);
         assert_eq!(found(&catalog, "n5", Incarnation(3), Release::own()), Found::Here, "it is new");
         assert!(matches!(found(&catalog, "n1", given_up, Release::own()), Found::Other(_)));
-        catalog.apply(&CatalogCommand::Raise { level: Level(1), version: 1 });
+        let previous = Release { level: Level::OLDEST, version: "0.9.0".to_owned() };
+        catalog.apply(&CatalogCommand::Raise { level: Level::OLDEST, version: 1 });
+        assert_eq!(found(&catalog, "n1", known, previous.clone()), Found::Here);
+        catalog.apply(&CatalogCommand::Raise { level: Level::NEWEST, version: 1 });
         assert_eq!(found(&catalog, "n1", known, Release::own()), Found::Here);
-        let Found::Other(reason) = found(&catalog, "n5", Incarnation(3), Release::default()) else { panic!() };
-        assert!(reason.contains("release 0.1.0 understands 0"), "{reason}");
+        let Found::Other(reason) = found(&catalog, "n5", Incarnation(3), previous) else { panic!() };
+        assert!(reason.contains("release 0.9.0 understands 8"), "{reason}");
     }
 
     #[test]

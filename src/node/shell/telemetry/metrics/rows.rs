@@ -159,7 +159,7 @@ pub const NODE_GAUGES: &[NodeRow] = &[
         |of| of.supervisor.memory().fork_pool().waiting() as u64),
     ("memory_is_full", "Whether the data exceeds the memory limit, or disk if that is set, and the node cannot evict, so that it refuses writes that add data",
         |of| u64::from(of.supervisor.memory().is_full())),
-    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.supervisor.memory().policy().evicts())),
+    ("memory_evicts", "Whether keys are evicted at the limit", |of| u64::from(of.supervisor.memory().evicts())),
     ("disk_hangs", "Whether a log sync has been running for over a second plus 25 ms per MiB", |of| u64::from(of.supervisor.disks().hangs())),
     ("disk_wanted_bytes", "Free disk space that the node needs to accept all writes",
         |of| of.supervisor.disks().wanted_bytes()),

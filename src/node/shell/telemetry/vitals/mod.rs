@@ -107,7 +107,7 @@ impl Vitals {
         let free = disks.free_bytes().map(|free| free.saturating_add(supervisor.resources().log_budget.excess_bytes()));
         self.disk.follow(free.map(|free| free.saturating_sub(disks.wanted_bytes())), now);
         // With an eviction policy, memory is expected to be full.
-        let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.policy().evicts());
+        let limit = Some(memory.limit_bytes()).filter(|limit| *limit > 0 && !memory.evicts());
         self.memory.follow(limit.map(|limit| limit.saturating_sub(memory.used_bytes())), now);
     }
 }

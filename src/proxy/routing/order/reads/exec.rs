@@ -15,7 +15,6 @@ use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
-use crate::topology::gates::WATCH_EXACT_FROM;
 
 impl<B: Backend> Router<B> {
     /// Starts a round for the only item of a batch, and returns `true`, if it is a transaction that one can answer.
@@ -42,8 +41,7 @@ impl<B: Backend> Router<B> {
     fn reads_of(&self, exec: RequestKey) -> Option<Vec<(&'static CommandSpec, Vec<u8>)>> {
         let request = &self.core.requests[exec];
         let is_possible = matches!(&request.answer, Answer::Exec(plan) if plan.is_shards_alone())
-            && request.level == ReadLevel::Strong
-            && self.backend.enabled_level() >= WATCH_EXACT_FROM;
+            && request.level == ReadLevel::Strong;
         if !is_possible {
             return None;
         }

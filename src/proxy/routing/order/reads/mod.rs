@@ -24,7 +24,6 @@ use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::{Scatter, SplitPlan};
 use crate::topology::Selection;
-use crate::topology::gates::WATCH_EXACT_FROM;
 
 /// A round has two phases, so fewer reads are no slower one by one.
 const READS_MIN: usize = 3;
@@ -142,7 +141,6 @@ impl<B: Backend> Router<B> {
     fn may_validate_reads(&self, id: ClientId) -> bool {
         let (client, session) = (&self.core.clients[id], &self.core.clients[id].session);
         B::COORDINATES
-            && self.backend.enabled_level() >= WATCH_EXACT_FROM
             && client.protocol() == ClientProtocol::Redis
             && session.order() != OrderLimit::OFF
             && self.has_several_shards()

@@ -171,7 +171,8 @@ fn request(method: Method, url: &str, header: Option<(&str, &str)>, body: String
 /// Reads a token for each use, because Kubernetes rotates the file.
 fn read_token(path: &str) -> Result<String, Failure> {
     let token = std::fs::read(path).map_err(|error| Failure::fatal(format!("{path}: {error}")))?;
-    Ok(String::from_utf8_lossy(&crate::storage::text_file::decode(&token)).trim().to_owned())
+    let token = crate::storage::text_file::decode_text(&token);
+    Ok(token.map_err(|reason| Failure::fatal(format!("{path}: {reason}")))?.trim().to_owned())
 }
 
 /// Returns what a command prints. Errors show neither the command nor its output, which may contain secrets.

@@ -1,5 +1,8 @@
 //! Classifies a failed request by what to do next, and words it with the server's own code and message.
 
+use quick_xml::Reader;
+use quick_xml::escape::unescape;
+use quick_xml::events::Event;
 use reqwest::header::{HeaderMap, LOCATION};
 use reqwest::{StatusCode, Url};
 
@@ -112,15 +115,17 @@ pub fn causes<'a>(
 
 /// The text of the first XML element with this name.
 pub fn element(xml: &str, name: &str) -> Option<String> {
-    let text = xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0.trim();
-    let entities = [
-        ("&lt;", "<"),
-        ("&gt;", ">"),
-        ("&quot;", "\""),
-        ("&#34;", "\""),
-        ("&apos;", "'"),
-        ("&#39;", "'"),
-        ("&amp;", "&"),
-    ];
-    Some(entities.into_iter().fold(text.to_owned(), |text, (entity, sign)| text.replace(entity, sign)))
+    let mut reader = Reader::from_str(xml);
+    // A web proxy's error page is HTML.
+    reader.config_mut().check_end_names = false;
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(start) if start.name().0 == name => {
+                let text = reader.read_text(start.name()).ok()?.into_inner();
+                return unescape(text.trim()).ok().map(String::from);
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
 }

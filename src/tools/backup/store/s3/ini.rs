@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 pub type Section = BTreeMap<String, String>;
 
 /// Returns the sections by heading. A line that is not understood is skipped, and the last of two equal settings counts.
-pub fn parse(bytes: &[u8]) -> BTreeMap<String, Section> {
+pub fn parse(text: &str) -> BTreeMap<String, Section> {
     let mut sections: BTreeMap<String, Section> = BTreeMap::new();
     let mut heading = String::new();
     // The name and indentation of the setting whose nested settings follow.
     let mut parent: Option<(String, usize)> = None;
-    for line in decode(bytes).split(['\n', '\r']) {
+    for line in text.split(['\n', '\r']) {
         let indent = line.len() - line.trim_start().len();
         let line = without_comment(line).trim();
         if let Some(rest) = line.strip_prefix('[') {
@@ -33,11 +33,6 @@ pub fn parse(bytes: &[u8]) -> BTreeMap<String, Section> {
         }
     }
     sections
-}
-
-/// Editors on Windows write a byte order mark, and PowerShell writes UTF-16.
-fn decode(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&crate::storage::text_file::decode(bytes)).into_owned()
 }
 
 /// A comment starts a line or follows white space. Elsewhere `#` and `;` may be part of a secret key.
@@ -66,7 +61,7 @@ mod tests {
                     [profile a]\r\nregion = new # Zürich";
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), &utf16] {
-            let sections = parse(bytes);
+            let sections = parse(&crate::storage::text_file::decode_text(bytes).unwrap());
             let all = sections.iter().flat_map(|(heading, section)| {
                 section.iter().map(move |(name, value)| format!("{heading}: {name} {value}"))
             });

@@ -12,7 +12,6 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod web_proxy;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use reqwest::Url;
 
 use super::ini::{self, Section};
+use crate::storage::text_file::decode_text;
 
 /// Environment variables. An empty one counts as unset.
 #[derive(Clone)]
@@ -48,7 +49,8 @@ impl<'a> AwsSettings<'a> {
         let mut read = |variable, usual| {
             let named = environment.get(variable);
             let path = environment.path(named.unwrap_or(usual));
-            std::fs::read(&path).map(|bytes| ini::parse(&bytes)).unwrap_or_else(|error| {
+            let text = std::fs::read(&path).and_then(|bytes| decode_text(&bytes).map_err(std::io::Error::other));
+            text.map(|text| ini::parse(&text)).unwrap_or_else(|error| {
                 if named.is_some() || error.kind() != ErrorKind::NotFound {
                     unreadable.push(format!("{path}: {error}"));
                 }

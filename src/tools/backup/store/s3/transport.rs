@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
+use hyper_util::client::proxy::matcher::Matcher;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, ETAG, HeaderValue};
-use reqwest::{Client, Method, Proxy, Url, redirect};
+use reqwest::{Client, Method, Url, redirect};
 use tokio::time::timeout;
 
 use super::failure::{Failure, Remedy, causes, element};
 use super::settings::AwsSettings;
-use super::web_proxy::WebProxies;
 use crate::net::tls::client_config;
 
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -46,8 +46,8 @@ pub struct Truncated;
 #[derive(Clone)]
 pub struct Transport {
     client: Client,
-    /// `None` if all connections are direct.
-    proxies: Option<WebProxies>,
+    /// The rules by which the client chooses a web proxy, so that errors can name it. `None` if all connections are direct.
+    proxies: Option<Arc<Matcher>>,
     response_bytes_max: usize,
     progress: Arc<AtomicU64>,
 }
@@ -55,18 +55,22 @@ pub struct Transport {
 impl Transport {
     /// A transport for the store and the token service, through the web proxy if there is one.
     pub fn new(settings: &AwsSettings, bucket: &str, url: &Url) -> Result<Self, String> {
-        let proxies = WebProxies::new(settings.environment);
-        proxies.choose(url)?;
-        let chooser = proxies.clone();
-        let proxy = Proxy::custom(move |url| chooser.choose(url).ok().flatten());
-        let mut builder = Client::builder().proxy(proxy).connect_timeout(CONNECT_MAX);
+        // The client would ignore such a variable, and connect directly.
+        for name in ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"] {
+            if settings.environment.get(name).is_some_and(|url| Matcher::builder().all(url).build_strict().is_err()) {
+                return Err(format!(
+                    "{name} is not like http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, percent-encoded"
+                ));
+            }
+        }
+        let mut builder = Client::builder().connect_timeout(CONNECT_MAX);
         // Names under `localhost` are loopback (RFC 6761), which not every resolver knows.
         let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv6Addr::LOCALHOST, 0))];
         if let Some(host) = url.domain().filter(|host| *host == "localhost" || host.ends_with(".localhost")) {
             builder =
                 builder.resolve_to_addrs(host, &loopback).resolve_to_addrs(&format!("{bucket}.{host}"), &loopback);
         }
-        Self::build(builder, settings, Some(proxies))
+        Self::build(builder, settings, Some(Arc::new(Matcher::from_env())))
     }
 
     /// A transport for metadata services. A web proxy would answer with the credentials of its own machine.
@@ -77,7 +81,7 @@ impl Transport {
     fn build(
         builder: reqwest::ClientBuilder,
         settings: &AwsSettings,
-        proxies: Option<WebProxies>,
+        proxies: Option<Arc<Matcher>>,
     ) -> Result<Self, String> {
         let builder = builder.tls_backend_preconfigured(tls_config(settings)?).redirect(redirect::Policy::none());
         let builder = builder.user_agent(concat!("pontoon/", env!("CARGO_PKG_VERSION"))).pool_idle_timeout(IDLE_MAX);
@@ -108,10 +112,10 @@ impl Transport {
         secret: &str,
     ) -> Result<(Vec<u8>, Option<HeaderValue>), Failure> {
         let url = Url::parse(&request.uri().to_string()).map_err(|error| Failure::fatal(error.to_string()))?;
-        let proxy = self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.choose(&url)).map_err(Failure::fatal)?;
-        let origin = |url: &Url| url.origin().ascii_serialization();
-        let via = proxy.map_or_else(String::new, |proxy| format!(" through the web proxy {}", origin(&proxy)));
-        let lost = |reason: &str| Failure::new(Remedy::Retry, format!("{server} at {}{via}: {reason}", origin(&url)));
+        let proxy = self.proxies.as_ref().and_then(|proxies| proxies.intercept(request.uri()));
+        let via = proxy.map_or_else(String::new, |proxy| format!(" through the web proxy {}", proxy.uri()));
+        let origin = url.origin().ascii_serialization();
+        let lost = |reason: &str| Failure::new(Remedy::Retry, format!("{server} at {origin}{via}: {reason}"));
         let broken = |error: HttpError| match causes(&error).last().map(ToString::to_string).unwrap_or_default() {
             reason if reason.contains("certificate") => {
                 Failure::fatal(lost(&format!("{reason}; to trust a private CA, name its file in AWS_CA_BUNDLE")).text)
@@ -183,7 +187,8 @@ fn tls_config(settings: &AwsSettings) -> Result<rustls::ClientConfig, String> {
     let path = settings.environment.path(path);
     let wrong = |error: &dyn fmt::Display| format!("the CA bundle {path}: {error}");
     let pem = std::fs::read(&path).map_err(|error| wrong(&error))?;
-    client_config(Some(&crate::storage::text_file::decode(&pem))).map_err(|_| wrong(&"it has no certificate"))
+    let pem = crate::storage::text_file::decode(&pem).map_err(|reason| wrong(&reason))?;
+    client_config(Some(&pem)).map_err(|_| wrong(&"it has no certificate in PEM form"))
 }
 
 #[async_trait]

@@ -2,7 +2,7 @@
 
 use crate::protocol::command::table::Category::{Bloom, Json};
 use crate::protocol::command::table::*;
-use crate::topology::gates::{JSON_8_8_FROM, MODULE_TYPES_FROM};
+use crate::topology::history::{JSON_8_8_FROM, MODULE_TYPES_FROM};
 
 const READS: &[KeySpec] = &[key(1, &[Ro, Access])];
 /// Every write depends on the present value, and most return something about it.

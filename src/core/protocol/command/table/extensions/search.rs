@@ -4,7 +4,7 @@ use crate::protocol::command::Flag::{DenyOom, NoMulti, NoScript, Read, Write};
 use crate::protocol::command::flags::Flags;
 use crate::protocol::command::table::command;
 use crate::protocol::command::{Category, CommandGroup, CommandSpec, Cost, Flag, Route, Work};
-use crate::topology::gates::{SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
+use crate::topology::history::{SEARCH_EXTENSIONS_FROM, SEARCH_FROM};
 
 const READS: &[Flag] = &[Read, NoScript, NoMulti];
 const ADDS: &[Flag] = &[Write, DenyOom, NoScript, NoMulti];

@@ -1,4 +1,4 @@
-//! Listings, checksums, regions, retries, redirects, web proxies and the wording of errors.
+//! Listings, checksums, regions, retries, redirects and the wording of errors.
 
 use super::*;
 
@@ -118,22 +118,6 @@ fn a_store_that_insists_gets_the_bucket_in_the_host_name() {
     let endpoint = store.endpoint.replace("127.0.0.1", "localhost");
     round_trip(&open(&store, &[("AWS_ENDPOINT_URL", &endpoint)]));
     assert_eq!(count(&store, |request| request.path.starts_with("/bucket")), 1);
-}
-
-#[test]
-fn a_web_proxy_gets_its_password_and_errors_do_not() {
-    let (store, proxy) = (FakeS3::start(|_| None), FakeS3::start(|_| None));
-    let endpoint = store.endpoint.replace("127.0.0.1", "s3.localhost");
-    let address = proxy.endpoint.replace("//", "//me:hunter2@");
-    let variables = [("AWS_ENDPOINT_URL", &*endpoint), ("http_proxy", &address)];
-    round_trip(&open(&store, &variables));
-    assert_eq!(count(&proxy, |request| request.header("proxy-authorization") == "Basic bWU6aHVudGVyMg=="), 8);
-    assert_eq!(count(&store, |_| true), 0);
-
-    proxy.state().rule = Box::new(|_| Some(Response::new(403, "")));
-    let error = open(&store, &variables).get("manifest").unwrap_err().to_string();
-    assert!(error.contains(&format!("through the web proxy {} answers 403", proxy.endpoint)), "{error}");
-    round_trip(&open(&store, &[&variables[..], &[("NO_PROXY", "other, S3.localhost")]].concat()));
 }
 
 #[test]
