@@ -123,7 +123,19 @@ impl Value {
                 let words = [SortedSetEncoding::ListPack, SortedSetEncoding::SkipList];
                 set.set_encoding(word(&words, low)?);
             }
-            _ => return Err("a value with the encoding of another type"),
+            (
+                Self::String(_)
+                | Self::List(_)
+                | Self::Set(_)
+                | Self::Hash(_)
+                | Self::SortedSet(_)
+                | Self::Stream(_)
+                | Self::Queue(_)
+                | Self::Json(_)
+                | Self::Bloom(_)
+                | Self::Head(_),
+                _,
+            ) => return Err("a value with the encoding of another type"),
         }
         Ok(())
     }
@@ -145,7 +157,7 @@ impl Value {
             Self::List(_) | Self::Set(_) | Self::Hash(_) | Self::SortedSet(_) => {
                 self.heap_bytes().saturating_sub(1024) as u64 / 3
             }
-            _ => 0,
+            Self::Stream(_) | Self::Queue(_) | Self::Json(_) | Self::Bloom(_) | Self::Head(_) => 0,
         }
     }
 

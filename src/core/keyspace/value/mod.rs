@@ -8,6 +8,8 @@
 //!
 //! Invariants: a stored collection is never empty; everything that a command can observe follows from the items and the encoding, which are
 //! both part of the stream.
+//!
+//! No match over a [`Value`] has a wildcard arm, so that the compiler lists the places that a new type must be added to.
 
 pub mod bloom;
 mod codec;
@@ -125,7 +127,7 @@ impl ValueType {
         match self {
             Self::Json => !modules.json,
             Self::Bloom => !modules.bloom,
-            _ => false,
+            Self::String | Self::List | Self::Set | Self::Hash | Self::SortedSet | Self::Stream | Self::Queue => false,
         }
     }
 }
@@ -224,7 +226,19 @@ impl Value {
             (Self::Bloom(filter), Self::Bloom(other)) => filter.tree().unshared_bytes(other.tree()),
             (Self::Json(document), Self::Json(other)) if Arc::ptr_eq(document, other) => 0,
             (Self::Json(document), Self::Json(other)) => document.unshared_bytes(other),
-            _ => self.heap_bytes() as u64,
+            (
+                Self::String(_)
+                | Self::List(_)
+                | Self::Set(_)
+                | Self::Hash(_)
+                | Self::SortedSet(_)
+                | Self::Stream(_)
+                | Self::Queue(_)
+                | Self::Json(_)
+                | Self::Bloom(_)
+                | Self::Head(_),
+                _,
+            ) => self.heap_bytes() as u64,
         }
     }
 
@@ -247,7 +261,16 @@ impl Value {
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Queue(queue) if queue.head().is_group => "group",
-            _ => self.value_type().name(),
+            Self::String(_)
+            | Self::List(_)
+            | Self::Set(_)
+            | Self::Hash(_)
+            | Self::SortedSet(_)
+            | Self::Stream(_)
+            | Self::Queue(_)
+            | Self::Json(_)
+            | Self::Bloom(_)
+            | Self::Head(_) => self.value_type().name(),
         }
     }
 
@@ -271,7 +294,14 @@ impl Value {
         match self {
             Self::Set(set) => set.order() == ItemOrder::Inserted,
             Self::Hash(hash) => hash.order() == ItemOrder::Inserted,
-            _ => false,
+            Self::String(_)
+            | Self::List(_)
+            | Self::SortedSet(_)
+            | Self::Stream(_)
+            | Self::Queue(_)
+            | Self::Json(_)
+            | Self::Bloom(_)
+            | Self::Head(_) => false,
         }
     }
 
@@ -281,7 +311,14 @@ impl Value {
         match self {
             Self::Hash(hash) => hash.next_expiry(),
             Self::Head(head) => head.next_field_expiry,
-            _ => None,
+            Self::String(_)
+            | Self::List(_)
+            | Self::Set(_)
+            | Self::SortedSet(_)
+            | Self::Stream(_)
+            | Self::Queue(_)
+            | Self::Json(_)
+            | Self::Bloom(_) => None,
         }
     }
 
@@ -302,7 +339,14 @@ impl Value {
         match self {
             Self::Hash(hash) => hash.is_gone(now_ms),
             Self::Head(head) => head.gone_at.is_some_and(|at| at.get() <= now_ms),
-            _ => false,
+            Self::String(_)
+            | Self::List(_)
+            | Self::Set(_)
+            | Self::SortedSet(_)
+            | Self::Stream(_)
+            | Self::Queue(_)
+            | Self::Json(_)
+            | Self::Bloom(_) => false,
         }
     }
 
@@ -315,7 +359,7 @@ impl Value {
             Self::Set(set) => set.flat_bytes(),
             Self::Hash(hash) => hash.flat_bytes(),
             Self::SortedSet(set) => set.flat_bytes(),
-            _ => None,
+            Self::Stream(_) | Self::Queue(_) | Self::Json(_) | Self::Bloom(_) | Self::Head(_) => None,
         };
         if let Some(bytes) = flat {
             prefetch(bytes);

@@ -217,7 +217,13 @@ impl Patcher {
             Value::Set(set) => set.with_nth(self.at, |member| is_named(Some(member))) == Some(true),
             Value::Hash(hash) => is_named(hash.nth(self.at).map(|field| field.name)),
             Value::SortedSet(set) => is_named(set.iter_from_item(self.at).next().map(|(_, member, _)| member)),
-            _ => true,
+            Value::String(_)
+            | Value::List(_)
+            | Value::Stream(_)
+            | Value::Queue(_)
+            | Value::Json(_)
+            | Value::Bloom(_)
+            | Value::Head(_) => true,
         };
         if !is_in_place {
             return Err("an item that is invalid at its position");

@@ -70,7 +70,19 @@ impl Value {
             (Self::Stream(new), Self::Stream(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => has_same_items(new.tree(), base.tree()),
             (Self::Json(new), Self::Json(base)) => new == base,
-            _ => false,
+            (
+                Self::String(_)
+                | Self::List(_)
+                | Self::Set(_)
+                | Self::Hash(_)
+                | Self::SortedSet(_)
+                | Self::Stream(_)
+                | Self::Queue(_)
+                | Self::Json(_)
+                | Self::Bloom(_)
+                | Self::Head(_),
+                _,
+            ) => false,
         }
     }
 
@@ -86,7 +98,19 @@ impl Value {
                 Some((new, base)) => changed_names(new, base).map(Cow::Borrowed).collect(),
                 None => new.differing_members(base).into_iter().map(Cow::Borrowed).collect(),
             },
-            _ => unreachable!("other types have no named items"),
+            (
+                Self::String(_)
+                | Self::List(_)
+                | Self::Set(_)
+                | Self::Hash(_)
+                | Self::SortedSet(_)
+                | Self::Stream(_)
+                | Self::Queue(_)
+                | Self::Json(_)
+                | Self::Bloom(_)
+                | Self::Head(_),
+                _,
+            ) => unreachable!("other types have no named items"),
         }
     }
 }

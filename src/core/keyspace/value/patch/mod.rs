@@ -67,7 +67,16 @@ impl Value {
         visits: &mut usize,
         out: &mut Vec<u8>,
     ) -> Option<PatchPlace> {
-        let sends_prefix = matches!(self, Self::Stream(_) | Self::Queue(_) | Self::Bloom(_));
+        let sends_prefix = match self {
+            Self::Stream(_) | Self::Queue(_) | Self::Bloom(_) => true,
+            Self::String(_)
+            | Self::List(_)
+            | Self::Set(_)
+            | Self::Hash(_)
+            | Self::SortedSet(_)
+            | Self::Json(_)
+            | Self::Head(_) => false,
+        };
         let mut writer = PatchWriter { place: from, end: out.len() + room.max(1), sends_prefix, visits, out };
         let is_over = match (self, base) {
             (Self::String(new), Self::String(base)) => {
@@ -81,7 +90,19 @@ impl Value {
             (Self::Queue(new), Self::Queue(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Bloom(new), Self::Bloom(base)) => writer.write_items(new.tree(), base.tree()),
             (Self::Json(new), Self::Json(base)) => writer.write_document(new, base),
-            _ => true,
+            (
+                Self::String(_)
+                | Self::List(_)
+                | Self::Set(_)
+                | Self::Hash(_)
+                | Self::SortedSet(_)
+                | Self::Stream(_)
+                | Self::Queue(_)
+                | Self::Json(_)
+                | Self::Bloom(_)
+                | Self::Head(_),
+                _,
+            ) => true,
         };
         if is_over {
             writer.operation(0, 0, END);
