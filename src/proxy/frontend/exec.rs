@@ -8,7 +8,8 @@ use std::convert::identity;
 
 use super::Frontend;
 use super::backend_features::{BackendFeatures, FeatureSet};
-use crate::protocol::command::{Category, CommandId, CommandSpec, Route};
+use super::exec_rules::{ExecRules, LocalAnswer};
+use crate::protocol::command::{CommandId, CommandSpec, Route};
 use crate::protocol::errors;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -19,7 +20,7 @@ use crate::proxy::clients::{
 };
 use crate::proxy::commands::needs_views;
 use crate::proxy::process::{ClientId, CommandClass};
-use crate::proxy::routing::{Destination, KeyLocation, wants_key_counts};
+use crate::proxy::routing::{Destination, KeyLocation};
 
 impl<B: BackendFeatures> Frontend<B> {
     /// Accepts a transaction command, or queues a request in a transaction. Returns `Ok` for an ordinary request.
@@ -66,84 +67,105 @@ impl<B: BackendFeatures> Frontend<B> {
         if has_local {
             self.features.ask_other_proxies(&mut self.router, &mut self.peers, id)?;
         }
-        Ok(self.send_exec(id, spec, destination))
+        let transaction = self.router.core.clients[id].session.transaction().expect("`EXEC` follows `MULTI`");
+        let rules = ExecRules::of(transaction, || self.router.defers_exec(id), B::HAS_EXTERNAL_SERVERS);
+        self.await_exec_turn(id, &rules, destination)?;
+        Ok(self.send_exec(id, spec, &rules, destination))
     }
 
-    fn send_exec(&mut self, id: ClientId, spec: &'static CommandSpec, destination: Option<Destination>) -> Acceptance {
-        let core = &mut self.router.core;
-        let transaction = core.clients[id].session.transaction_mut();
-        let is_multi_slot = matches!(destination, Some(Destination::Shard(KeyLocation { is_multi_slot: true, .. })));
-        let (is_guarded, may_stray) = (transaction.watches(), transaction.scripts.may_stray);
-        let logs_messages = transaction.logs_messages();
-        let may_publish = logs_messages || transaction.scripts.may_publish;
-        let is_of_messages = |spec: &CommandSpec, _: Args<'_>| spec.categories.has(Category::PubSub);
-        let has_local = transaction.plan().is_some_and(|plan| !plan.is_shards_alone());
-        let has_messages = has_local && transaction.plan().is_some_and(|plan| plan.any_local(is_of_messages));
-        let slots = if is_multi_slot { transaction.slots().collect() } else { Vec::new() };
-        if is_multi_slot && self.router.backend.must_wait_for(core, id, slots.into_iter()) {
-            return core.clients.postpone(id);
+    /// Makes an `EXEC` wait for the earlier requests of its client that it could overtake.
+    fn await_exec_turn(
+        &mut self,
+        id: ClientId,
+        rules: &ExecRules,
+        destination: Option<Destination>,
+    ) -> Result<(), Acceptance> {
+        let router = &mut self.router;
+        if let Some(Destination::Shard(KeyLocation { is_multi_slot: true, .. })) = destination {
+            let slots: Vec<_> = router.core.clients[id].session.transaction_mut().slots().collect();
+            if router.backend.must_wait_for(&mut router.core, id, slots.into_iter()) {
+                return Err(router.core.clients.postpone(id));
+            }
         }
-        let is_deferred = has_local && self.router.defers_exec(id);
-        if has_local && !is_deferred && self.router.waits_for_deferred(id) {
-            return Acceptance::Later;
+        if rules.runs_commands_now && router.waits_for_deferred(id) {
+            return Err(Acceptance::Later);
         }
-        let may_overtake = has_messages || logs_messages && self.router.could_message_overtake(id, destination);
-        if (may_overtake || B::HAS_EXTERNAL_SERVERS && is_guarded) && self.router.core.clients.wait_for_replies(id) {
-            return Acceptance::Later;
+        let may_overtake =
+            rules.follows_all_replies || rules.logs_messages && router.could_message_overtake(id, destination);
+        if may_overtake && router.core.clients.wait_for_replies(id)
+            || router.waits_for_chain(id, destination, rules.may_stray)
+        {
+            return Err(Acceptance::Later);
         }
-        if self.router.waits_for_chain(id, destination, may_stray) {
-            return Acceptance::Later;
-        }
+        Ok(())
+    }
+
+    fn send_exec(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        rules: &ExecRules,
+        destination: Option<Destination>,
+    ) -> Acceptance {
         let transaction = self.router.core.clients[id].session.take_transaction();
         let selection = transaction.first_selection();
         self.router.core.env.stats().transactions.add(1);
         let mut body = Vec::new();
         let mut plan = transaction.send(&mut body);
-        if is_deferred {
+        if rules.is_deferred {
             self.router.defer_exec(id, &mut plan);
         }
-        let Some(destination) = destination else {
-            if is_deferred || plan.any_local(|spec, _| spec.name == "client|unblock") {
-                let parent = self.router.allocate_request(id, spec, 0);
-                self.router.core.requests[parent].state = State::Scattered;
-                self.router.core.requests[parent].answer = Answer::Exec(Box::new(plan));
-                if !is_deferred {
-                    self.router.core.await_answer(parent);
-                }
-                self.answer(parent, NO_REPLIES, None);
-                return Acceptance::Accepted;
-            }
-            if plan.any_local(wants_key_counts) && self.router.backend.can_count_keys() {
-                let parent = self.router.allocate_request(id, spec, 0);
-                self.count_keys_for(parent, NO_REPLIES, Some(Box::new(plan)));
-                return Acceptance::Accepted;
-            }
-            let mut reply = Vec::new();
-            // Whether `EXEC` itself is muted is decided before its commands run.
-            let allocated = plan.any_local(switches_replies).then(|| self.router.allocate_request(id, spec, 0));
-            self.merge_locally(id, allocated, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
-            if allocated.is_some() || self.features.has_blanks() {
-                let parent = allocated.unwrap_or_else(|| self.router.allocate_request(id, spec, 0));
-                self.router.core.await_answer(parent);
-                self.answer_with(parent, reply);
-                return Acceptance::Accepted;
-            }
-            return self.router.write_locally(id, |out| out.raw(&reply));
-        };
-        let is_awaited = has_local && !is_deferred || B::HAS_EXTERNAL_SERVERS && is_guarded;
+        let Some(destination) = destination else { return self.answer_exec_locally(id, spec, rules, plan) };
         let request_key = self.router.allocate_request(id, spec, body.len());
         let request = &mut self.router.core.requests[request_key];
         (request.write, request.class, request.answer) = (true, CommandClass::Write, Answer::Exec(Box::new(plan)));
         request.selection = selection;
-        request.delivery.publishes = may_publish;
+        request.delivery.publishes = rules.may_publish;
         B::fill_transaction(request, body);
-        if may_stray {
+        if rules.may_stray {
             self.router.mark_unproven(request_key, destination);
         }
-        if is_awaited {
+        if rules.is_awaited {
             self.router.core.await_answer(request_key);
         }
         self.router.enqueue_to(request_key, destination);
+        Acceptance::Accepted
+    }
+
+    fn answer_exec_locally(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        rules: &ExecRules,
+        plan: ReplyPlan,
+    ) -> Acceptance {
+        match rules.local_answer(&plan, || self.router.backend.can_count_keys()) {
+            LocalAnswer::InTurn => {
+                let parent = self.router.allocate_request(id, spec, 0);
+                self.router.core.requests[parent].state = State::Scattered;
+                self.router.core.requests[parent].answer = Answer::Exec(Box::new(plan));
+                if !rules.is_deferred {
+                    self.router.core.await_answer(parent);
+                }
+                self.answer(parent, NO_REPLIES, None);
+            }
+            LocalAnswer::WithKeyCounts => {
+                let parent = self.router.allocate_request(id, spec, 0);
+                self.count_keys_for(parent, NO_REPLIES, Some(Box::new(plan)));
+            }
+            LocalAnswer::AtOnce => {
+                let mut reply = Vec::new();
+                // Whether `EXEC` itself is muted is decided before its commands run.
+                let allocated = plan.any_local(switches_replies).then(|| self.router.allocate_request(id, spec, 0));
+                self.merge_locally(id, allocated, &plan, NO_REPLIES, &DatabaseKeys::default(), &mut reply);
+                if allocated.is_none() && !self.features.has_blanks() {
+                    return self.router.write_locally(id, |out| out.raw(&reply));
+                }
+                let parent = allocated.unwrap_or_else(|| self.router.allocate_request(id, spec, 0));
+                self.router.core.await_answer(parent);
+                self.answer_with(parent, reply);
+            }
+        }
         Acceptance::Accepted
     }
 

@@ -12,6 +12,7 @@
 mod backend_features;
 mod drain;
 mod exec;
+mod exec_rules;
 mod hangup;
 mod intake;
 mod links;

@@ -12,20 +12,17 @@ use super::sync::handle_sync;
 use crate::keyspace::is_search;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Route, resolve};
-use crate::protocol::internal::frame::{Kind, RawFrame, Refusal, ReplyHead, split_frame};
+use crate::protocol::internal::frame::{Kind, RawFrame, Refusal, ReplyHead};
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
 use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
 use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for};
-use crate::proxy::leaders::{LinkError, NodeContext, Nodes, RoutingTable, Stage};
+use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
 use crate::proxy::routing::{Merged, Router, TickRate};
 use crate::topology::Level;
 use crate::topology::{Catalog, NodeName};
-
-/// While a frame beyond this size is arriving, responses may be waiting behind it.
-const LONG_FRAME_BYTES: usize = 4096;
 
 /// One worker's frontend, with Pontoon's own nodes as its backend.
 pub type RaftFrontend = Frontend<RaftShards>;
@@ -254,89 +251,47 @@ impl Frontend<RaftShards> {
 impl Frontend<RaftShards> {
     /// Handles bytes from a node. After an error the connection is closed, and the proxy already treats it as lost.
     pub fn node_data(&mut self, node: NodeIndex, bytes: &[u8]) {
-        if self.router.backend.nodes.links[node].stage == Stage::Closed {
+        let now = self.router.core.env.now();
+        let link = &mut self.router.backend.nodes.links[node];
+        if link.stage == Stage::Closed {
             return;
         }
-        self.router.backend.nodes.links[node].health.heard_anything(self.router.core.env.now());
-        let mut kept = self.router.backend.nodes.links[node].reader.take_input();
-        let parsed = if kept.is_empty() {
-            self.receive_frames(node, bytes)
-        } else {
-            kept.extend_from_slice(bytes);
-            self.receive_frames(node, &kept)
-        };
-        match parsed {
-            Ok(parsed) => {
-                let rest = if kept.is_empty() {
-                    bytes[parsed..].to_vec()
-                } else {
-                    kept.drain(..parsed);
-                    kept
-                };
-                let link = &mut self.router.backend.nodes.links[node];
-                if rest.len() > LONG_FRAME_BYTES {
-                    link.health.heard(self.router.core.env.now());
-                }
-                if !rest.is_empty() {
-                    link.flow.note_received(self.router.core.env.now());
-                }
-                link.reader.keep_input(rest);
+        let input = link.begin_input(bytes, now);
+        match self.receive_frames(node, &input) {
+            Ok(end) => {
+                let links = &mut self.router.backend.nodes.links;
+                links.confirm_to_hub(node);
+                links[node].end_input(input, &end, now);
             }
             Err(reason) => self.with_nodes(|nodes, cx| nodes.give_up_link(cx, node, &reason)),
         }
     }
 
-    fn receive_frames(&mut self, node: NodeIndex, buffer: &[u8]) -> Result<usize, LinkError> {
-        let mut parsed = 0;
-        let mut has_response = false;
-        if let Some(frame) = self.router.backend.nodes.links[node].reader.continue_fragment(buffer) {
-            parsed = frame.consumed;
-            has_response = true;
-            self.receive_frame(node, frame)?;
+    fn receive_frames(&mut self, node: NodeIndex, input: &[u8]) -> Result<InputCursor, LinkError> {
+        let mut at = InputCursor::default();
+        loop {
+            let link = &mut self.router.backend.nodes.links[node];
+            let Some(frame) = link.next_frame(input, &mut at)? else { return Ok(at) };
+            if link.is_whole(&frame) {
+                self.receive_message(node, frame.kind, frame.payload, None)?;
+            } else {
+                self.receive_fragment(node, frame)?;
+            }
             self.deliver_answers();
         }
-        while let Some(frame) = split_frame(&buffer[parsed..])? {
-            parsed += frame.consumed;
-            has_response |= !matches!(frame.kind, Kind::Messages | Kind::Status);
-            self.receive_frame(node, frame)?;
-            self.deliver_answers();
-        }
-        if buffer.len() - parsed > LONG_FRAME_BYTES
-            && let Some(frame) = self.router.backend.nodes.links[node].reader.begin_fragment(&buffer[parsed..])
-        {
-            parsed = buffer.len();
-            has_response = true;
-            self.receive_frame(node, frame)?;
-            self.deliver_answers();
-        }
-        if has_response {
-            self.router.backend.nodes.links[node].health.heard(self.router.core.env.now());
-        }
-        self.router.backend.nodes.links.confirm_to_hub(node);
-        Ok(parsed)
-    }
-
-    #[inline(always)]
-    fn receive_frame(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
-        if frame.kind.is_urgent() || (!frame.more && !self.router.backend.nodes.links[node].reader.is_within_message())
-        {
-            return self.receive_message(node, frame.kind, frame.payload, None);
-        }
-        self.receive_fragment(node, frame)
     }
 
     fn receive_fragment(&mut self, node: NodeIndex, frame: RawFrame<'_>) -> Result<(), LinkError> {
-        let link = &mut self.router.backend.nodes.links[node];
         let core = &mut self.router.core;
-        link.flow.note_received(core.env.now());
-        let assembled = link.reader.gather(frame, core.env.settings().limits.reply_bytes_max)?;
+        let bytes_max = core.env.settings().limits.reply_bytes_max;
+        let assembled = self.router.backend.nodes.links[node].assemble(frame, bytes_max, core.env.now())?;
         self.router.backend.review_arriving_reply(core, node);
-        let Some(assembled) = assembled else { return Ok(()) };
-        if let Some(bytes) = self.router.backend.nodes.links[node].reader.take_skipped() {
-            self.receive_skipped_reply(node, ReplyHead::decode(&assembled)?.0, bytes);
-            return Ok(());
+        match assembled {
+            Assembled::Nothing => {}
+            Assembled::Message(message) => self.receive_message(node, frame.kind, &message, Some(&message))?,
+            Assembled::SkippedReply(head, bytes) => self.receive_skipped_reply(node, head, bytes),
         }
-        self.receive_message(node, frame.kind, &assembled, Some(&assembled))
+        Ok(())
     }
 
     fn receive_message(
