@@ -26,7 +26,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 /// The same inside some of those folders. `*` stands for all other modules of the folder, which may import each other.
 const INNER_LAYERS: &[(&str, &[&[&str]])] = &[
-    ("cli", &[&["*"], &["dashboard"], &["status"]]),
+    ("cli", &[&["*"], &["dashboard"], &["diagnosis"], &["status"]]),
     ("tools", &[&["import"], &["backup"], &["workspace"]]),
     ("node", NODE_LAYERS),
     ("proxy", PROXY_LAYERS),

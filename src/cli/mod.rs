@@ -13,6 +13,7 @@ pub mod args;
 mod commands;
 mod dashboard;
 mod dev_fallback;
+mod diagnosis;
 mod flags;
 mod process;
 mod redact;

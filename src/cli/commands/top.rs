@@ -8,9 +8,10 @@ use anyhow::bail;
 use clap::Args;
 use tokio::sync::watch;
 
-use crate::cli::dashboard::overview::Severity;
 use crate::cli::dashboard::overview::poller::{ClusterPoller, ClusterSnapshot};
-use crate::cli::dashboard::overview::text::{Emphasis, TextSheet, WIDTH_DEFAULT};
+use crate::cli::dashboard::overview::text::WIDTH_DEFAULT;
+use crate::cli::diagnosis::Severity;
+use crate::cli::diagnosis::sheet::{Emphasis, TextSheet};
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::process::signals;
 use crate::cli::process::terminal::{self, FullScreen, Keypress};

@@ -9,6 +9,8 @@ pub mod cluster_files;
 mod cpu;
 mod cross_shard;
 pub mod databases;
+pub mod faults;
+pub mod figures;
 pub mod gather;
 pub mod groups;
 pub mod locks;

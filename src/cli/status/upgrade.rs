@@ -1,12 +1,14 @@
 //! The state of a rolling upgrade: which processes lag, what to do next, and which nodes may be stopped.
 
+use std::collections::BTreeSet;
+
 use super::gather::Gathered;
 use crate::cluster::scheduler::caught_up::is_caught_up;
 use crate::cluster::scheduler::suspects::Suspects;
 use crate::cluster::security::lockouts;
 use crate::cluster::upgrade::{hindrances, outgrown_limits};
 use crate::protocol::internal::frame::Role;
-use crate::protocol::prose::date;
+use crate::protocol::prose::{date, named};
 use crate::protocol::reports::backups::BackupReport;
 use crate::topology::config::CATALOG_NAME;
 use crate::topology::{Catalog, Level, NodeName, Release, ReplicaRecord, ShardRecord};
@@ -39,7 +41,7 @@ pub fn lagging_backups(gathered: &Gathered) -> Option<String> {
 }
 
 /// What keeps the catalog of an old release from rising by itself, if it has not risen yet.
-pub fn unraised(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
+fn unraised(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     if catalog.level >= Level::OLDEST {
         return None;
     }
@@ -59,18 +61,44 @@ pub fn unraised(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
     Some(format!("the cluster has not reached level {} yet{effect}: {}", Level::OLDEST, obstacles.join("; ")))
 }
 
-/// The note in `status` about an upgrade: shown at once if releases differ, and after a delay if only `--finish` is missing.
-pub fn remark(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
-    if let Some(text) = unraised(gathered, catalog) {
-        return Some(text);
+/// An upgrade that is not finished.
+pub struct OpenUpgrade {
+    pub says: String,
+    pub advice: &'static str,
+    /// How long the newest release has run, if the feature level is still below it.
+    pub for_ms: Option<u64>,
+    /// Whether more than `--finish` is missing, or that has been missing for long.
+    is_notable: bool,
+}
+
+impl OpenUpgrade {
+    pub fn of(gathered: &Gathered, catalog: &Catalog) -> Option<Self> {
+        let proxies = gathered.reports().flat_map(|node| &node.proxies).map(|proxy| &proxy.release);
+        let releases = Vec::from_iter(gathered.reports().map(|node| &node.release).chain(proxies));
+        let versions = BTreeSet::from_iter(releases.iter().map(|release| &release.version));
+        let newest = releases.iter().map(|release| release.level).max()?;
+        let level = catalog.level;
+        let upgraded = gathered.reports().filter(|node| node.release.level == newest && level < newest);
+        let for_ms = upgraded.map(|node| node.up_ms).max();
+        let (says, advice, is_notable) = if let Some(says) = unraised(gathered, catalog) {
+            (says, "the cluster continues by itself after that", true)
+        } else if versions.len() > 1 {
+            let says = format!("processes run different releases: {}", named(versions)?);
+            (says, "`pontoon upgrade` shows which to replace next", true)
+        } else if level < newest {
+            let says = format!("the cluster is at level {level}, and its processes support {newest}");
+            let is_old = gathered.reports().all(|report| report.up_ms >= OPEN_LONG_MS);
+            (says, "once you are sure you will not roll back, run `pontoon upgrade --finish`", is_old)
+        } else {
+            return None;
+        };
+        Some(Self { says, advice, for_ms, is_notable })
     }
-    let (oldest, newest) =
-        (gathered.reports().map(|r| r.release.level).min()?, gathered.reports().map(|r| r.release.level).max()?);
-    if oldest < newest {
-        return Some("nodes run different releases: `pontoon upgrade` shows what to do next".to_owned());
+
+    /// The note in the status report.
+    pub fn remark(self) -> Option<String> {
+        self.is_notable.then(|| format!("{}; {}", self.says, self.advice))
     }
-    let is_open = catalog.level < newest && gathered.reports().all(|report| report.up_ms >= OPEN_LONG_MS);
-    is_open.then(|| "the last upgrade was not finished: `pontoon upgrade` shows what is missing".to_owned())
 }
 
 /// Why a node should not be stopped.

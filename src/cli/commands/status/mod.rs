@@ -5,9 +5,9 @@ pub mod watch;
 use anyhow::bail;
 
 use crate::cli::args::StatusArgs;
-use crate::cli::dashboard::overview::text::TextSheet;
-use crate::cli::dashboard::overview::troubles::Trouble;
-use crate::cli::dashboard::overview::{ClusterFacts, Finding, StatusWithTroubles, findings};
+use crate::cli::diagnosis::sheet::TextSheet;
+use crate::cli::diagnosis::troubles::Trouble;
+use crate::cli::diagnosis::{ClusterFacts, Finding, StatusWithTroubles, findings};
 use crate::cli::status::gather::{ClusterQuery, START_DEV};
 use crate::cli::status::report::StatusReport;
 use crate::cli::{print, print_json};

@@ -1,6 +1,6 @@
 //! The search indexes of a cluster, summed over its shards.
 
-use super::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
 use crate::protocol::reports::indexes::IndexesReport;
 use crate::topology::compact::CompactSort;
 

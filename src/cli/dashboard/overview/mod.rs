@@ -3,31 +3,27 @@
 //!
 //! `poller` does the I/O, and the other modules are pure. The web page and the terminal render the same `tables`, so they cannot disagree.
 
-mod connectivity;
 pub mod events;
-pub mod figures;
-pub mod findings;
-mod health;
 mod indexes;
-pub mod load;
-mod onsets;
 mod placement;
 pub mod poller;
 mod redis;
 pub mod slots;
 pub mod tables;
-mod tarantool;
 pub mod text;
 pub mod timeline;
-mod tolerance;
-pub mod troubles;
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::cli::status::gather::{Gathered, Insights};
+use crate::cli::diagnosis::health::ShardHealth;
+use crate::cli::diagnosis::load::{ClusterLoad, Rates};
+use crate::cli::diagnosis::onsets::Onsets;
+use crate::cli::diagnosis::troubles::Trouble;
+use crate::cli::diagnosis::{ClusterFacts, Finding, Severity, StatusWithTroubles, findings};
+use crate::cli::status::figures::{age, grouped, grouped_if_known, latency};
 use crate::cli::status::progress::MoveStatus;
 use crate::cli::status::report::{ReplicaView, StatusReport};
 use crate::protocol::prose::{count_of, joined, named, size};
@@ -36,16 +32,10 @@ use crate::protocol::reports::store::StoreReport;
 use crate::protocol::reports::vitals::ProxyState;
 use crate::topology::ShardName;
 use crate::topology::compact::CompactSort;
-use connectivity::Connectivity;
 use events::ClusterEvent;
-use figures::{age, grouped, grouped_if_known, latency};
-use health::ShardHealth;
 use indexes::IndexesLine;
-use load::{ClusterLoad, Rates};
-use onsets::Onsets;
 use placement::PlacementLine;
 use slots::SlotMap;
-use troubles::Trouble;
 
 /// A shard with a replica that lags by more entries than this is sorted toward the top.
 const LAG_NOTABLE: u64 = 1000;
@@ -91,32 +81,6 @@ pub struct Overview {
     pub status: Box<RawValue>,
 }
 
-/// The severity of a problem or a finding.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Nothing is wrong.
-    #[default]
-    Fine,
-    /// It can wait until working hours.
-    Warning,
-    /// It needs attention now.
-    Critical,
-}
-
-/// A headline finding, about clients or about data.
-#[derive(Clone, Debug, Serialize)]
-pub struct Finding {
-    pub severity: Severity,
-    /// A one-word summary.
-    pub word: &'static str,
-    /// A one-sentence explanation.
-    pub says: String,
-    /// What to do about it, if no problem covers that.
-    #[serde(skip)]
-    pub advice: Option<&'static str>,
-}
-
 /// A row of the shard table.
 #[derive(Debug, Default)]
 pub struct ShardLine {
@@ -148,59 +112,6 @@ pub struct ProcessLine {
     threads: String,
     longest_turn: String,
     release: String,
-}
-
-/// The gathered reports, and the derived facts that all checks share.
-pub struct ClusterFacts<'a> {
-    gathered: &'a Gathered,
-    insights: &'a Insights,
-    status: &'a StatusReport,
-    connectivity: Connectivity<'a>,
-    /// The catalog's group first.
-    shards: Vec<ShardHealth<'a>>,
-    load: ClusterLoad,
-    /// The start time of each problem as the nodes know it, by kind and subject.
-    onsets: BTreeMap<(&'a str, &'a str), u64>,
-    now_ms: u64,
-}
-
-/// `pontoon status --json`.
-#[derive(Serialize)]
-pub struct StatusWithTroubles<'a, S> {
-    /// The rest of the status.
-    #[serde(flatten)]
-    pub status: &'a S,
-    /// The problems, most severe first.
-    pub troubles: &'a [Trouble],
-}
-
-impl<'a> ClusterFacts<'a> {
-    pub fn of(gathered: &'a Gathered, insights: &'a Insights, status: &'a StatusReport, now_ms: u64) -> Self {
-        let connectivity = Connectivity::of(gathered, insights);
-        let shards = ShardHealth::all(gathered, status, &connectivity);
-        let missed = connectivity.missed_proxies.iter().map(|(sign, _)| &*sign.run_id);
-        let proxies: Vec<&str> = status.proxies.iter().map(|proxy| &*proxy.run_id).chain(missed).collect();
-        let load = ClusterLoad::of(insights, gathered.catalog.as_ref(), &proxies);
-        let onsets = onsets::of_nodes(insights, &connectivity);
-        let mut facts = Self { gathered, insights, status, connectivity, shards, load, onsets, now_ms };
-        for shard in &facts.shards {
-            if shard.status.slots > 0 && facts.is_leaderless(shard) {
-                facts.load.doubt(&shard.record.name);
-            }
-        }
-        facts
-    }
-
-    fn has_disk(&self) -> bool {
-        self.gathered.reports().any(|report| report.store.is_some())
-    }
-
-    /// The single failures that would stop a shard or the catalog and are not reported as problems, each with its remedy.
-    pub fn weak_points(&self) -> Vec<(String, &'static str)> {
-        let Some(catalog) = self.gathered.catalog.as_ref().filter(|it| it.nodes.len() > 1) else { return Vec::new() };
-        let is_working = |it: &&ShardHealth<'_>| !self.is_leaderless(it) && !it.is_full() && !it.has_no_spare();
-        tolerance::weak_points(self.shards.iter().filter(is_working), catalog)
-    }
 }
 
 impl Overview {

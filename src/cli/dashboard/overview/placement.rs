@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterFacts, Severity};
+use crate::cli::diagnosis::{ClusterFacts, Severity};
 use crate::topology::NodeName;
 use crate::topology::compact::CompactSort;
 

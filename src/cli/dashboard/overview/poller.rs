@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Overview;
 use super::events::{self, ClusterEvent};
-use super::onsets::Onsets;
 use super::timeline::Timeline;
-use super::troubles::Trouble;
-use super::{ClusterFacts, Overview};
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::diagnosis::onsets::Onsets;
+use crate::cli::diagnosis::troubles::Trouble;
 use crate::cli::status::cluster_files::ClusterFiles;
 use crate::cli::status::gather::{ClusterQuery, Gathered, Insights};
 use crate::cli::status::groups::{self, GroupsStatus};

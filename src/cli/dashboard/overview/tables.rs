@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 
 use super::events::ClusterEvent;
-use super::figures::{age, grouped, grouped_if_known, latency, share, time};
 use super::indexes::IndexesLine;
-use super::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
 use super::placement::PlacementLine;
-use super::{Overview, ProcessLine, Severity, ShardLine};
-use crate::protocol::prose::{count_of, size};
+use super::{Overview, ProcessLine, ShardLine};
+use crate::cli::diagnosis::Severity;
+use crate::cli::diagnosis::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
+use crate::cli::status::figures::{age, grouped, grouped_if_known, latency, share, time};
+use crate::protocol::prose::size;
 use crate::topology::compact::CompactSort;
 
 /// The maximum number of shards or processes shown. Others can be found by searching for their names.
@@ -381,9 +382,4 @@ pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {
     };
     TextTable::new(("events", "Events"), ["at", "#age", "event", "seen by"], events.iter().map(row))
         .or_else("no node reports any events")
-}
-
-/// The note for problems that are not shown.
-pub fn more_troubles(count: usize) -> String {
-    format!("and {}", count_of(count, "more trouble"))
 }

@@ -1,8 +1,8 @@
 //! Tests of what is made of the reports of nodes. That each trouble shows in a real cluster is in `tests/cluster/operations/problems.rs`.
 
-use super::text::TextSheet;
 use super::*;
-use crate::cli::status::gather::{Insight, NodeAnswer};
+use crate::cli::diagnosis::sheet::TextSheet;
+use crate::cli::status::gather::{Gathered, Insight, Insights, NodeAnswer};
 use crate::cli::status::report::tests::{answered, catalog, dead};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::cpu::{CpuLimit, CpuReport, EngineStall};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::events::{self, ClusterEvent};
-use super::load::Rates;
+use crate::cli::diagnosis::load::Rates;
 use crate::cli::status::gather::Insights;
 use crate::protocol::reports::vitals::{EventMark, SAMPLE_MS, SAMPLES_MAX};
 use crate::topology::NodeName;

@@ -7,9 +7,9 @@ use maud::{Html, html};
 
 use super::map::COLOURS;
 use crate::cli::dashboard::overview::events::ClusterEvent;
-use crate::cli::dashboard::overview::figures::{grouped, latency, time};
-use crate::cli::dashboard::overview::load::Rates;
 use crate::cli::dashboard::overview::timeline::{KEPT_MS, NodeSample, Timeline};
+use crate::cli::diagnosis::load::Rates;
+use crate::cli::status::figures::{grouped, latency, time};
 use crate::protocol::prose::size;
 use crate::protocol::reports::vitals::{EventMark, SAMPLE_MS};
 use crate::topology::compact::CollectMap;

@@ -7,13 +7,16 @@ use maud::{DOCTYPE, Html, html};
 use super::preview::{self, EditPreview, ProposedEdit};
 use super::runbooks::{Manual, ManualPage};
 use super::{graphs, map};
-use crate::cli::dashboard::overview::figures::{age, time};
+use crate::cli::dashboard::overview::Overview;
 use crate::cli::dashboard::overview::poller::SeenCluster;
-use crate::cli::dashboard::overview::tables::{SHARDS_SHOWN, TextTable, more_troubles};
-use crate::cli::dashboard::overview::text::{EVENTS_FIRST, TROUBLES_SHOWN};
+use crate::cli::dashboard::overview::tables::{SHARDS_SHOWN, TextTable};
+use crate::cli::dashboard::overview::text::EVENTS_FIRST;
 use crate::cli::dashboard::overview::timeline::Timeline;
-use crate::cli::dashboard::overview::troubles::Trouble;
-use crate::cli::dashboard::overview::{Finding, Overview, Severity};
+use crate::cli::diagnosis::sheet::TROUBLES_SHOWN;
+use crate::cli::diagnosis::sheet::more_troubles;
+use crate::cli::diagnosis::troubles::Trouble;
+use crate::cli::diagnosis::{Finding, Severity};
+use crate::cli::status::figures::{age, time};
 use crate::protocol::prose::count_of;
 
 /// The reload interval when JavaScript is disabled.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use maud::{Html, html};
 
-use crate::cli::dashboard::overview::figures::grouped;
 use crate::cli::dashboard::overview::slots::{MappedShard, SlotMap, SlotSpan};
+use crate::cli::status::figures::grouped;
 use crate::topology::{SLOT_COUNT, ShardName};
 
 /// The map's resolution, which is enough for any screen.

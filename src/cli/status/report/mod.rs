@@ -14,10 +14,10 @@ use super::backup::BackupStatus;
 use super::balance::HostLeaders;
 use super::cpu::{self, NodeCpu};
 use super::databases::DatabaseStatus;
-use super::gather::CREATE_CLUSTER;
-use super::gather::Gathered;
+use super::faults::{self, Subject};
+use super::gather::{CREATE_CLUSTER, Gathered};
 use super::locks::LockStatus;
-use super::membership::{MemberInTransit, StoppedReplica, has_other_incarnation, is_lost};
+use super::membership::{MemberInTransit, StoppedReplica, is_lost};
 use super::memory::{MemoryStatus, store_line};
 use super::progress::ClusterProgress;
 use super::slots::SlotStatus;
@@ -267,7 +267,7 @@ impl StatusReport {
             slot_balance: catalog.and_then(|c| SlotStatus::of(c, gathered)),
             losses: catalog.map_or_else(Vec::new, |c| losses(c, &Facts::of(c, gathered.reports()))),
             cross_shard_hint: super::cross_shard::hint(gathered),
-            upgrade: catalog.and_then(|c| super::upgrade::remark(gathered, c)),
+            upgrade: catalog.and_then(|c| super::upgrade::OpenUpgrade::of(gathered, c)?.remark()),
         }
     }
 
@@ -295,7 +295,7 @@ impl StatusReport {
     /// The notes that follow the tables, one per line.
     pub fn remarks(&self) -> Vec<String> {
         let lost = self.catalog.iter().chain(&self.shards).filter(|shard| shard.lost);
-        let lost = lost.map(|shard| format!("shard {} is lost: no disk is left that had its data", shard.name));
+        let lost = lost.map(|shard| format!("shard {} is lost: {}", shard.name, faults::NO_DISK_LEFT));
         let stopped = self.stopped.iter().map(StoppedReplica::text);
         let panics = self.request_panics.iter().map(|(node, RequestPanics { count, command })| {
             let requests = count_of(*count as usize, "request");
@@ -303,8 +303,8 @@ impl StatusReport {
         });
         let changes = self.changes.iter().map(MemberInTransit::text);
         let files = self.files.iter().map(|file| match (&file.node, &file.proxy) {
-            (Some(node), _) => format!("the file of node {node}: {}", file.reason),
-            (None, Some(proxy)) => format!("the file of {proxy}: {}", file.reason),
+            (Some(node), _) => faults::other_file(node.as_str(), &file.reason),
+            (None, Some(proxy)) => faults::other_file(proxy, &file.reason),
             (None, None) => format!("this file: {}", file.reason),
         });
         let locks =
@@ -514,7 +514,7 @@ fn nodes(gathered: &Gathered) -> Vec<NodeSummary> {
         zone: zone(&answer.target.node),
         alive: answer.report.is_ok(),
         problem: match &answer.report {
-            Ok(report) => stranger(gathered, report).or_else(|| full_disk(report)).or_else(|| wrong_clock(report)),
+            Ok(report) => node_fault(gathered, report),
             Err(problem) => Some(problem.clone()),
         },
         memory_bytes: answer.report.as_ref().ok().map(|report| report.memory_bytes),
@@ -565,25 +565,12 @@ fn trouble(standing: &FileStanding, version: u64) -> Option<String> {
 }
 
 /// A warning for a node whose data directory is not the one that the catalog has under its name.
-fn stranger(gathered: &Gathered, report: &NodeReport) -> Option<String> {
-    let is_other = has_other_incarnation(gathered.catalog.as_ref()?, report);
-    is_other.then(|| "its data directory is not the one the cluster knows: it is asking to rejoin".to_owned())
-}
-
-/// A warning for a node whose disk is nearly full, or has lost its files.
-fn full_disk(report: &NodeReport) -> Option<String> {
-    if let Some(file) = &report.disk.missing_file {
-        return Some(format!("{file} was deleted or replaced: it accepts no writes, and must keep running"));
-    }
-    let (free, wanted) =
-        (report.disk.free_bytes.filter(|_| report.disk.is_full)? >> 20, report.disk.wanted_bytes >> 20);
-    Some(format!("its disk is nearly full ({free} MiB are free, {wanted} are needed): it refuses writes that add data"))
-}
-
-/// A warning for a node with clock skew.
-fn wrong_clock(report: &NodeReport) -> Option<String> {
-    let (off, way) = (report.clock.off_ms.unsigned_abs(), if report.clock.off_ms > 0 { "ahead of" } else { "behind" });
-    report.clock.is_far.then(|| format!("its clock is {off} ms {way} the others: it leads no shard"))
+fn node_fault(gathered: &Gathered, report: &NodeReport) -> Option<String> {
+    let stranger = gathered.catalog.as_ref().and_then(|catalog| faults::stranger(Subject::It, catalog, report));
+    stranger
+        .or_else(|| faults::files_gone(Subject::It, report))
+        .or_else(|| faults::full_disk(Subject::It, report))
+        .or_else(|| faults::wrong_clock(Subject::It, report, None))
 }
 
 fn shard(gathered: &Gathered, catalog: &Catalog, record: &ShardRecord) -> ShardStatus {

@@ -178,7 +178,7 @@ fn a_node_with_a_wrong_clock_is_told_of() {
     let report = gathered.answers[0].report.as_mut().unwrap();
     (report.clock.off_ms, report.clock.is_far) = (-60_000, true);
     let table = StatusReport::of(&gathered).table();
-    assert!(table.contains("yes, but its clock is 60000 ms behind the others: it leads no shard"), "{table}");
+    assert!(table.contains("yes, but its clock is 1 min behind the others: it leads no shard"), "{table}");
 }
 
 #[test]
@@ -399,7 +399,8 @@ fn what_leaves_or_is_kept_away_is_told() {
         "\nleaders are evicted from node n2, which still leads: a\n",
         "\nshard a: replica 6 on n3 leaves\n",
         "\nproxy at 10.0.0.9:6379 does not reach node n2: its subscribers miss the messages routed through that node\n",
-        "\nthe file of node n1: version 5 is refused: so it is\nthe file of proxy at 10.0.0.9, port 6379: so it is too\n",
+        "\nthe shards.toml of n1 is not the accepted file: version 5 is refused: so it is\n\
+         the shards.toml of proxy at 10.0.0.9, port 6379 is not the accepted file: so it is too\n",
     ] {
         assert!(table.contains(line), "{line} is not in {table}");
     }

@@ -1,7 +1,7 @@
 //! Nodes that run, but cannot serve well.
 
 use super::{CLUSTER, Trouble};
-use crate::cli::dashboard::overview::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
 use crate::cluster::scheduler::suspects::Cause;
 use crate::protocol::reports::vitals::TroubleKind;
 

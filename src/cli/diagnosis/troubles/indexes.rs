@@ -1,7 +1,7 @@
 //! Search indexes that cannot be completed. Their results stay right, but take longer.
 
 use super::Trouble;
-use crate::cli::dashboard::overview::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::reports::vitals::TroubleKind;
 

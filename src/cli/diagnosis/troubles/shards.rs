@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Trouble;
-use crate::cli::dashboard::overview::ClusterFacts;
-use crate::cli::dashboard::overview::health::ShardHealth;
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::diagnosis::health::ShardHealth;
+use crate::cli::status::faults::NO_DISK_LEFT;
 use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 use crate::topology::NodeName;
@@ -22,7 +23,7 @@ pub fn all(facts: &ClusterFacts<'_>) -> Vec<Trouble> {
 
 impl ClusterFacts<'_> {
     /// Whether a shard's requests are waiting for a leader. False while no node responds, since nothing is known then.
-    pub(in crate::cli::dashboard::overview) fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
+    pub fn is_leaderless(&self, shard: &ShardHealth<'_>) -> bool {
         let since = self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         let is_late = since.is_some_and(|since| self.now_ms.saturating_sub(since) >= ELECTION_MS);
         // Without insights, it is unknown when the leader was lost.
@@ -31,7 +32,7 @@ impl ClusterFacts<'_> {
     }
 
     /// The earliest time at which one of these shards lost its leader.
-    pub(in crate::cli::dashboard::overview) fn leaderless_since(&self, shards: &[&ShardHealth<'_>]) -> Option<u64> {
+    pub fn leaderless_since(&self, shards: &[&ShardHealth<'_>]) -> Option<u64> {
         let onset = |shard: &&ShardHealth<'_>| self.onset(TroubleKind::ShardWithoutLeader, shard.record.name.as_str());
         shards.iter().filter_map(onset).min().or_else(|| last_gone(self, shards))
     }
@@ -91,7 +92,7 @@ fn lost(facts: &ClusterFacts<'_>) -> Option<Trouble> {
     let shards: Vec<_> = facts.shards.iter().filter(|shard| shard.is_unrecoverable).collect();
     let why = match shards.iter().all(|shard| shard.status.lost) {
         _ if shards.is_empty() => return None,
-        true => "no disk is left that had the data",
+        true => NO_DISK_LEFT,
         false => "most disks were replaced, and the remaining ones are not a majority",
     };
     let says = format!("{} {} lost: {why}", subject(&shards), by_count(&shards, "is", "are"));

@@ -1,7 +1,7 @@
 //! Problems of automatic placement: moves that cannot go on, pauses that may have been forgotten, and uneven shards.
 
 use super::{CLUSTER, Trouble};
-use crate::cli::dashboard::overview::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
 use crate::cli::status::slots::{SlotStatus, uneven_text};
 use crate::protocol::prose::named;
 use crate::protocol::reports::slots::ShardShare;

@@ -1,8 +1,8 @@
 //! Shards with a poison entry, and the way out that applies to each.
 
 use super::Trouble;
-use crate::cli::dashboard::overview::ClusterFacts;
-use crate::cli::dashboard::overview::health::ShardHealth;
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::diagnosis::health::ShardHealth;
 use crate::protocol::prose::joined;
 use crate::protocol::reports::poison::{OTHER_HISTORY, PoisonEntry, PoisonReport};
 use crate::protocol::reports::vitals::TroubleKind;

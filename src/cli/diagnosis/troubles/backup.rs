@@ -1,7 +1,7 @@
 //! Problems of continuous backups: one has stopped, lags, fails, or cannot be restored.
 
 use super::Trouble;
-use crate::cli::dashboard::overview::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
 use crate::protocol::prose::date;
 use crate::protocol::reports::backups::{BackupState, BackupSummary};
 use crate::protocol::reports::vitals::TroubleKind;

@@ -16,6 +16,9 @@ const SLOW_US: u64 = 100_000;
 const LISTED_MAX: usize = 64;
 
 /// Request rates and latencies.
+/// While a report has fewer shards than this, none was left out.
+const SHARDS_REPORTED_MIN: usize = 50;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// All requests, including failed ones.
@@ -228,7 +231,7 @@ impl ClusterLoad {
     /// A shard's rates, or `None` if the proxies' reports may have been truncated before this shard.
     pub fn of_shard(&self, name: &ShardName) -> Option<Rates> {
         let idle = Rates { is_partial: self.all.is_partial, ..Rates::default() };
-        self.shards.get(name).copied().or_else(|| (self.shards.len() < super::tables::SHARDS_SHOWN).then_some(idle))
+        self.shards.get(name).copied().or_else(|| (self.shards.len() < SHARDS_REPORTED_MIN).then_some(idle))
     }
 }
 

@@ -1,9 +1,11 @@
 //! Configuration problems: rejected files, expiring certificates, an unfinished upgrade, and unauthenticated access.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{CLUSTER, Trouble};
-use crate::cli::dashboard::overview::ClusterFacts;
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::status::faults::other_file;
+use crate::cli::status::upgrade::OpenUpgrade;
 use crate::protocol::prose::named;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::vitals::TroubleKind;
@@ -52,11 +54,11 @@ fn files(facts: &ClusterFacts<'_>) -> impl Iterator<Item = Trouble> {
     let backups = facts.status.backups.iter();
     let of_backups = backups.filter_map(|it| Some((it.destination.as_str(), it.file_trouble.clone()?)));
     let of_backups = of_backups.map(|(url, reason)| {
-        let says = format!("the shards.toml of the backup in {url} is not the accepted file: {reason}");
+        let says = other_file(&format!("the backup in {url}"), &reason);
         Trouble::new(TroubleKind::FileRefused, url, says, FILE_ADVICE)
     });
     let of_servers = alike(of_nodes.chain(of_proxies)).map(|(names, first, reason)| {
-        let says = format!("the shards.toml of {names} is not the accepted file: {reason}");
+        let says = other_file(&names, &reason);
         Trouble::new(TroubleKind::FileRefused, names, says, FILE_ADVICE)
             .since(facts.onset(TroubleKind::FileRefused, first))
     });
@@ -90,27 +92,8 @@ fn certificates<'a>(
 }
 
 fn upgrade(facts: &ClusterFacts<'_>) -> Option<Trouble> {
-    let catalog = facts.gathered.catalog.as_ref()?;
-    let level = catalog.level;
-    let releases =
-        || facts.gathered.reports().map(|node| &node.release).chain(facts.status.proxies.iter().map(|it| &it.release));
-    let versions: BTreeSet<&str> = releases().map(|release| &*release.version).collect();
-    let newest = releases().map(|release| release.level).max()?;
-    let (says, advice) = if let Some(says) = crate::cli::status::upgrade::unraised(facts.gathered, catalog) {
-        (says, "`pontoon upgrade` shows what to do next")
-    } else if versions.len() > 1 {
-        (
-            format!("processes run different releases: {}", named(versions)?),
-            "`pontoon upgrade` shows which to replace next",
-        )
-    } else if level < newest {
-        let says = format!("the cluster is at level {level}, and its processes support {newest}");
-        (says, "once you are sure you will not roll back, run `pontoon upgrade --finish`")
-    } else {
-        return None;
-    };
-    let first_start = facts.gathered.reports().filter(|node| node.release.level == newest).map(|node| node.up_ms).max();
-    let since = first_start.filter(|_| level < newest).map(|up_ms| facts.now_ms.saturating_sub(up_ms));
+    let OpenUpgrade { says, advice, for_ms, .. } = OpenUpgrade::of(facts.gathered, facts.gathered.catalog.as_ref()?)?;
+    let since = for_ms.map(|for_ms| facts.now_ms.saturating_sub(for_ms));
     Some(Trouble::new(TroubleKind::UpgradeOpen, CLUSTER, says, advice).since(since))
 }
 

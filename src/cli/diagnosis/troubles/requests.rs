@@ -1,9 +1,9 @@
 //! Problems that clients notice: failed requests and high latency.
 
 use super::{CLUSTER, Trouble, suspects};
-use crate::cli::dashboard::overview::ClusterFacts;
-use crate::cli::dashboard::overview::figures::{grouped, latency, share};
-use crate::cli::dashboard::overview::load::Rates;
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::diagnosis::load::Rates;
+use crate::cli::status::figures::{grouped, latency, share};
 use crate::protocol::prose::named;
 use crate::protocol::reports::vitals::TroubleKind;
 

@@ -1,10 +1,10 @@
 //! Problems of nodes, proxies and their machines: down or partitioned, out of disk or memory, slow or overloaded disks, and clock skew.
 
 use super::Trouble;
-use crate::cli::dashboard::overview::figures::{age, latency};
-use crate::cli::dashboard::overview::{ClusterFacts, Severity};
+use crate::cli::diagnosis::{ClusterFacts, Severity};
+use crate::cli::status::faults::{self, Subject};
+use crate::cli::status::figures::{age, latency};
 use crate::cli::status::gather::Insight;
-use crate::cli::status::membership::has_other_incarnation;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::{named, size};
 use crate::protocol::reports::vitals::{CLOCK_OFF_MS, ProxySign, ProxyState, TroubleKind};
@@ -105,9 +105,7 @@ fn node_gone(facts: &ClusterFacts<'_>, node: &NodeName, addr: &str, reason: &str
 
 fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
     let node = &report.node;
-    has_other_incarnation(facts.gathered.catalog.as_ref()?, report).then(|| {
-        let says =
-            format!("node {node} has a data directory that the cluster does not recognize, and is asking to rejoin");
+    faults::stranger(Subject::Named(node), facts.gathered.catalog.as_ref()?, report).map(|says| {
         let advice =
             format!("if its disk is not mounted, stop {node} now. If the disk is lost, wait, and read its log");
         Trouble::new(TroubleKind::ProcessGone, node, says, advice)
@@ -116,18 +114,17 @@ fn stranger(facts: &ClusterFacts<'_>, report: &NodeReport) -> Option<Trouble> {
 
 fn files_gone(report: &NodeReport) -> Option<Trouble> {
     let node = &report.node;
-    let says = format!("{node} accepts no writes: {} was deleted or replaced", report.disk.missing_file.as_ref()?);
+    let says = faults::files_gone(Subject::Named(node), report)?;
     let advice = format!("keep {node} running. If the files were moved, move them back; otherwise take a backup first");
     Some(Trouble::new(TroubleKind::FilesGone, node, says, advice))
 }
 
 fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
     let (node, free) = (&report.node, size(report.disk.free_bytes?));
-    let says = if report.disk.is_full {
-        format!("the disk of {node} is nearly full: {free} are free, {} are needed", size(report.disk.wanted_bytes))
-    } else {
-        format!("the disk of {node} will be full in {}: {free} are free", age(insight?.vitals.disk_full_in_ms?))
+    let filling = || {
+        Some(format!("the disk of {node} will be full in {}: {free} are free", age(insight?.vitals.disk_full_in_ms?)))
     };
+    let says = faults::full_disk(Subject::Named(node), report).or_else(filling)?;
     let advice =
         "free up disk space or enlarge the disk, but delete nothing in the data directory; recovery is automatic";
     Some(Trouble::new(TroubleKind::DiskFills, node, says, advice))
@@ -205,11 +202,8 @@ fn clock(report: &NodeReport, seen: Option<(&Insight, i64)>) -> Option<Trouble> 
         let off_ms = insight.clock_ahead_ms().saturating_sub(median_ms);
         (off_ms.unsigned_abs() > CLOCK_OFF_MS + insight.took_ms).then_some(off_ms)
     });
-    let (node, off_ms) = (&report.node, seen_ms.or(report.clock.is_far.then_some(report.clock.off_ms))?);
-    let way = if off_ms > 0 { "ahead of" } else { "behind" };
-    let effect = if report.clock.is_far { "it leads no shard" } else { "keys with a TTL may expire at the wrong time" };
-    let says =
-        format!("the clock of {node} is {} {way} the others: {effect}", age(off_ms.unsigned_abs().saturating_add(500)));
+    let node = &report.node;
+    let says = faults::wrong_clock(Subject::Named(node), report, seen_ms)?;
     Some(Trouble::new(
         TroubleKind::ClockOff,
         node,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Trouble;
-use crate::cli::dashboard::overview::ClusterFacts;
-use crate::cli::dashboard::overview::figures::share;
+use crate::cli::diagnosis::ClusterFacts;
+use crate::cli::status::figures::share;
 use crate::protocol::internal::control::NodeReport;
 use crate::protocol::prose::named;
 use crate::protocol::reports::cpu::CpuLimit;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::figures::{age, grouped, latency, share};
 use super::health::ShardHealth;
 use super::troubles::{Trouble, subject};
 use super::{ClusterFacts, Finding, Severity};
 use crate::cli::status::backup::BackupStatus;
+use crate::cli::status::figures::{age, grouped, latency, share};
 use crate::protocol::internal::control::ProxyReport;
 use crate::protocol::prose::{count_of, joined, named};
 use crate::protocol::reports::vitals::{TroubleKind, VitalsReport};
