@@ -68,8 +68,31 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["pubsub"],
     &["limits"],
 ];
-/// The lower half of `keyspace`, from the top. Its other modules are above these, and may import each other.
-const KEYSPACE_LAYERS: &[&str] = &["commands", "call", "store", "value", "collections", "error"];
+/// The modules of `keyspace`, from the top. `state` holds the state of every module, so it may import all of them.
+const KEYSPACE_LAYERS: &[&[&str]] = &[
+    &["aof", "cut"],
+    &["rdb"],
+    &["snapshot"],
+    &["apply"],
+    &["txn"],
+    &["scripts"],
+    &["tier"],
+    &["fork"],
+    &["search", "migration", "eviction"],
+    &["blocking"],
+    &["poison", "cost"],
+    &["context", "outcome"],
+    &["entry", "reply_cache"],
+    &["state"],
+    &["commands"],
+    &["call"],
+    &["store"],
+    &["value"],
+    &["collections"],
+    &["error"],
+];
+/// The files that may import a module above their own, and that module. This list may only shrink.
+///
 /// `DUMP` and `RESTORE` call the codec that exports use too. `call` borrows the whole state, so that commands need not know its parts.
 const KEYSPACE_EXCEPTIONS: &[(&str, &str)] = &[
     ("keyspace/commands/keys/dump", "rdb"),
@@ -78,7 +101,22 @@ const KEYSPACE_EXCEPTIONS: &[(&str, &str)] = &[
     ("keyspace/call/keys", "state"),
     ("keyspace/call/scope", "scripts"),
     ("keyspace/call/undo", "migration"),
+    // `FUNCTION DUMP` and `FUNCTION RESTORE` call that codec too.
+    ("keyspace/scripts/registry", "rdb"),
+    // A waiter's command runs again through the table of handlers.
+    ("keyspace/blocking/commands", "apply"),
+    // Scripts and cross-shard transactions share the limits of a request, and the rule of `WATCH`.
+    ("keyspace/scripts/budget", "apply"),
+    ("keyspace/txn/member", "apply"),
+    ("keyspace/txn/scratch", "apply"),
+    // A contained panic resets the interpreters, and a skipped entry caches its replies as `apply` does.
+    ("keyspace/poison/containment", "scripts"),
+    ("keyspace/poison/skip", "apply"),
+    // A checkpoint's root is a snapshot without keys.
+    ("keyspace/tier/checkpoint", "snapshot"),
 ];
+/// The number of files outside `keyspace/store/` that add methods to `Store`. It may only fall.
+const STORE_EXTENSIONS_MAX: usize = 32;
 /// The only files outside the core that know of the gates of old releases: log time, the raise of an old catalog, and restores.
 const HISTORY_READERS: [&str; 4] = [
     "src/cli/commands/backup/restore.rs",
@@ -355,32 +393,55 @@ fn keyspace_module<'a>(path: &'a str, root: &'a str) -> Option<&'a str> {
     let name = path.strip_prefix("keyspace/")?.split('/').next()?;
     let statements = root.split(';').filter_map(|statement| statement.rsplit_once("use ")?.1.split_once("::"));
     let mut exporters = statements.filter(|(_, rest)| {
-        name.starts_with(char::is_uppercase)
+        !root.contains(&format!("mod {name};"))
             && rest.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
     });
     Some(exporters.next().map_or(name, |(module, _)| module))
 }
 
 #[test]
-fn imports_in_the_lower_half_of_the_keyspace_go_down_only() {
-    let layer = |module: &str| KEYSPACE_LAYERS.iter().position(|name| *name == module);
+fn imports_inside_the_keyspace_go_down_only() {
+    let layer = |module: &str| KEYSPACE_LAYERS.iter().position(|row| row.contains(&module));
     let root = include_str!("../src/core/keyspace/mod.rs");
     assert_eq!(keyspace_module("keyspace/Store", root), Some("store"));
     assert_eq!(keyspace_module("keyspace/Keyspace", root), Some("state"));
+    assert_eq!(keyspace_module("keyspace/contained", root), Some("poison"));
     let mut wrong = Vec::new();
+    let mut exceptions = BTreeSet::from_iter(KEYSPACE_EXCEPTIONS);
     for (path, text) in sources("src/core/keyspace").into_iter().filter(|(path, _)| !is_test(path)) {
         let module =
             path.to_str().unwrap().trim_start_matches("src/core/").trim_end_matches(".rs").trim_end_matches("/mod");
         let Some(own) = keyspace_module(module, root) else { continue };
-        let Some(own_layer) = layer(own) else { continue };
+        if own == "state" || module.ends_with("_tests") {
+            continue;
+        }
+        let Some(own_layer) = layer(own) else {
+            wrong.push(format!("{}: `{own}` has no layer in tests/architecture.rs", path.display()));
+            continue;
+        };
         for (line, imported) in resolved_paths(module, without_tests(&text)) {
             let Some(other) = keyspace_module(&imported, root) else { continue };
-            if layer(other).is_none_or(|other| other < own_layer) && !KEYSPACE_EXCEPTIONS.contains(&(module, other)) {
+            if other == own || layer(other).is_some_and(|other| other > own_layer) {
+                continue;
+            }
+            if let Some(exception) = KEYSPACE_EXCEPTIONS.iter().find(|it| **it == (module, other)) {
+                exceptions.remove(exception);
+            } else {
                 wrong.push(format!("{}:{line}: `{own}` may not import `{other}`", path.display()));
             }
         }
     }
+    wrong.extend(exceptions.iter().map(|unused| format!("remove {unused:?} from `KEYSPACE_EXCEPTIONS`")));
     complain(&wrong);
+}
+
+#[test]
+fn ever_fewer_files_add_methods_to_the_store() {
+    let mut files = sources("src/core/keyspace");
+    files.retain(|(path, _)| !is_test(path) && !path.starts_with("src/core/keyspace/store"));
+    let count = files.iter().filter(|(_, text)| without_tests(text).contains("\nimpl Store {")).count();
+    assert!(count <= STORE_EXTENSIONS_MAX, "write a function that takes a `&Store`, or put the method into `store/`");
+    assert_eq!(count, STORE_EXTENSIONS_MAX, "lower `STORE_EXTENSIONS_MAX`");
 }
 
 #[test]

@@ -13,31 +13,44 @@
 //!
 //! Slot ownership is checked at apply time (judged at apply, R5): a request with a key in a slot that is not owned changes nothing.
 //!
-//! Layers, from the bottom: `collections` (copy-on-write map and counted tree) < `value` < `store` (records, tables, slots, and the
-//! [`Store`] that holds them) < `call` (what a command receives) < `commands`. These import only downward, except that `call` borrows
-//! the whole state. `tests/architecture.rs` checks that.
-//! The folders above them may need each other: `apply`, `blocking`, `scripts`, `snapshot`, `migration` and `txn` (two-phase commit).
-//! `tier` keeps keys on disk, for data that is larger than memory. `poison` limits the damage that a bug in a command can do.
-//! `cost` prices commands. `cut` compares two states of a whole cluster, for those who follow a backup.
-//! `search` finds hashes and documents by their contents.
-//! `state` lists the parts of a [`Keyspace`], and `apply::context` explains which of them a function can change.
+//! Layers, from the top. A module imports only those below it, apart from the exceptions in `tests/architecture.rs`.
+//!
+//! | modules | role |
+//! | --- | --- |
+//! | `aof`, `cut`, `rdb` | replay a Redis AOF, compare two states of a cluster, read and write Redis's formats |
+//! | `snapshot` | serializes and loads the whole state |
+//! | `apply` | dispatches log entries and reads |
+//! | `txn`, `scripts` | two-phase commit, and Lua |
+//! | `tier`, `fork` | keys on disk, and slow commands on another thread |
+//! | `search`, `migration`, `eviction`, `blocking` | indexes, slot moves, victim selection, and blocked clients |
+//! | `poison`, `cost` | limit the damage of a bug in a command, and price commands |
+//! | `context`, `outcome` | what applying an entry may change, and what it returns |
+//! | `entry`, `reply_cache` | the format of log entries, and the replies that make writes safe to retry |
+//! | `state` | the parts of a [`Keyspace`]. It alone may import any module. |
+//! | `commands`, `call` | the commands, and what each receives |
+//! | `store`, `value`, `collections` | slots, tables and records, data types, and copy-on-write containers |
 //!
 //! This module has no clocks, files or sockets. It does not know the memory limit either: the leader checks that before it proposes,
 //! and logs a [`Ceiling`] for the growth that it cannot foresee.
 
+mod aof;
 mod apply;
 mod blocking;
 mod call;
 mod collections;
 mod commands;
+mod context;
 mod cost;
 mod cut;
+mod entry;
 mod error;
 mod eviction;
 mod fork;
 mod migration;
+mod outcome;
 mod poison;
 pub mod rdb;
+mod reply_cache;
 mod scripts;
 mod search;
 mod snapshot;
@@ -49,15 +62,12 @@ mod tier;
 mod txn;
 mod value;
 
-pub use apply::entry::{Entry, level_of, put_rejected};
+pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
 pub use apply::exactly_once::record_slot;
-pub use apply::pack::{Pack, unpack};
 pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::queue_duties::QueueAttention;
 pub use apply::reach::Reach;
-pub use apply::reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
-pub use apply::{Applied, Read, ReadAt};
-pub use blocking::{Served, WaiterLink, waiter_bytes_max};
+pub use blocking::{Served, waiter_bytes_max};
 pub use call::changed_keys::ChangedKeys;
 pub use call::events::Recording;
 pub use collections::cache_lines::prefetch_whole;
@@ -65,15 +75,17 @@ pub use collections::relocation::Relocation;
 pub use commands::hyperloglog::test_hyperloglog;
 pub use commands::streams::{ImportedAdd, imported_add};
 pub use commands::tasks::{OrphanCursor, OrphanQueue, QueueStep};
+pub use context::ReadAt;
 pub use cut::{Batch, BatchError, Cut, Difference, LackingKeys, LineFormat, ReplicaTarget};
+pub use entry::pack::{Pack, unpack};
+pub use entry::{Entry, ExportEndHow, Step, Victim, WaiterLink, level_of, put_rejected};
 pub use error::{EntryError, SnapshotError};
-pub use eviction::{ReadTable, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey, Victim};
+pub use eviction::{ReadTable, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 pub use fork::{SLOW_STEPS, SlotWork, SlowLimit};
-pub use migration::{
-    BadCursor, DataSize, Export, ExportEndHow, ExportPhase, ExportReader, Import, Next, Past, Piece, Step,
-};
+pub use migration::{BadCursor, DataSize, Export, ExportPhase, ExportReader, Import, Next, Past, Piece};
+pub use outcome::{Applied, Read};
 pub use poison::{Panic, SkipEffect, contained, failpoint, note_contained_panic, request_panics};
-pub use rdb::aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
+pub use reply_cache::{CachedAnswer, NEWS_AHEAD_MS, Reply, ReplyCacheUsage};
 pub use scripts::{SCRIPT_LOG_TARGET, ScriptCounts, SourceKind, SourcePin, is_panic_caught, uncaught};
 pub use search::{
     Build, BuildLimits, Built, Definitions, GraphThresholds, Indexes, LinkJob, Linked, SearchStop, check_paths,
@@ -104,5 +116,5 @@ pub use txn::{
 };
 pub use value::ValueType;
 
-use apply::context::Apply;
 use call::keys::KeyWriter;
+use context::Apply;

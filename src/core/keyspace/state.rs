@@ -4,8 +4,6 @@
 
 use std::ops::Deref;
 
-use super::apply::context::ApplyBuffers;
-use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedClients;
 use super::commands::tasks::QueueNews;
 use super::eviction::Eviction;
@@ -20,6 +18,8 @@ use super::tier::Tiering;
 use super::txn::LockLedger;
 use super::{DefragmentCursor, Relocation};
 use crate::keyspace::call::events::Recorder;
+use crate::keyspace::context::ApplyBuffers;
+use crate::keyspace::reply_cache::ReplyCache;
 use crate::keyspace::store::slot_holds::SlotHolds;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::DatabaseReport;

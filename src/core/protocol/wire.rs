@@ -287,3 +287,9 @@ pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let digits = bytes.split_off(..length)?;
     Some(digits.iter().rev().fold(0, |number, digit| number << 7 | u64::from(digit & 0x7f)))
 }
+
+/// Takes a `T` from a stream that may continue with something else.
+pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
+    let mut after = *rest;
+    T::take(&mut after).inspect(|_| *rest = after)
+}

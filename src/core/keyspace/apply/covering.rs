@@ -7,11 +7,13 @@
 //! The reply to a flush is cached under its first slot and moves with that slot. On a retry, the slot's current owner returns the coverage
 //! of the first execution. A shard that does not own that slot flushes nothing.
 
-use super::{Applied, REPLY_BYTES_MAX, Read, ReadAt};
+use super::REPLY_BYTES_MAX;
 use crate::keyspace::call::scope::Caller;
 use crate::keyspace::call::{CommandResult, ErrorReply, NOT_OF_A_SHARD, ReadCall, meter};
 use crate::keyspace::commands::keys;
+use crate::keyspace::context::ReadAt;
 use crate::keyspace::error::EntryError;
+use crate::keyspace::outcome::{Applied, Read};
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, Route, resolve, resolve_at};

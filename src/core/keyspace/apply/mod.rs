@@ -6,17 +6,13 @@
 
 pub(super) mod bounds;
 mod ceiling;
-pub(super) mod context;
 mod covering;
 pub(super) mod dispatch;
-pub(super) mod entry;
 pub(super) mod exactly_once;
 mod held;
-pub(super) mod pack;
 pub(super) mod prefetch;
 pub(super) mod queue_duties;
 pub(super) mod reach;
-pub(super) mod reply_cache;
 mod transaction;
 pub(super) mod watch;
 
@@ -27,11 +23,13 @@ use super::cost::memory::is_too_large_for_fork;
 use super::error::EntryError;
 use super::fork::Attempt;
 use super::poison::failpoint::{self, Site};
-use super::scripts::Undoable;
 use super::store::full_key::FullKey;
 use super::store::slot_time::ShardClock;
 use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::call::{ReadCall, WriteCall};
+use crate::keyspace::context::{ReadAt, ReadBounds, Undoable};
+use crate::keyspace::entry::Entry;
+use crate::keyspace::outcome::{Applied, Read};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::memory_hook;
@@ -40,81 +38,21 @@ use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_a
 use crate::protocol::errors;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::pubsub::LoggedMessage;
-use crate::protocol::reports::verification::MarkId;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
 use crate::topology::gates::LOGGED_MESSAGES_FROM;
 use crate::topology::history::{DATABASES_FROM, REQUEST_BOUNDS_FROM, TIERED_FROM};
-use crate::topology::{LogTime, Selection, Slot, Spread, WriteId};
+use crate::topology::{Selection, Slot, Spread};
 use bounds::{UNMEASURED_REPLY_BYTES_MAX, may_repeat_values};
 use ceiling::needs_grant;
-use entry::Entry;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
-    /// It was executed. The reply was appended; it may be an error.
-    Reply,
-    /// It is a duplicate. The cached reply was appended.
-    Repeated,
-    /// A key's slot is not owned here: nothing changed, nothing was appended.
-    NotOwner(Slot),
-    /// It was not a client request.
-    Nothing,
-    /// The current state must be compared with that of the other replicas.
-    Mark(MarkId),
-    /// The command blocked. A later entry produces its reply, under this write ID.
-    Waits(WriteId),
-    /// The write is too old for the reply cache, or its sender already has the reply. Nothing changed.
-    Forgotten,
-    /// A blocking command whose client was presumed disconnected. It consumed nothing.
-    Cancelled,
-    /// The shard has outgrown its [ceiling](super::Ceiling), or would have. Nothing changed, and the write must be retried.
-    Paused,
-    /// A script used a cold key, or a request turned out to be slow, and was undone. Pass the entry to [`Keyspace::apply_blocking`] on a fork, before any other entry.
-    Missed,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Read {
-    /// The reply was appended; it may be an error.
-    Answered,
-    /// A key's slot is not owned here; nothing was appended.
-    NotOwner(Slot),
-    /// A key expires between log time and the reader's clock, so log time must advance first. Nothing was appended.
-    Unsettled,
-    /// It calls a script whose source is not here; nothing was appended.
-    NoSource,
-    /// A script used a cold key, or the read turned out to be slow; nothing was appended. Pass the read to [`Keyspace::read_blocking`] on a fork.
-    Missed,
-}
-
-/// The context of a read: the clock and the client's settings.
-#[derive(Clone, Copy, Debug)]
-pub struct ReadAt {
-    /// The reader's clock. Log time is used instead if it is later.
-    pub clock: LogTime,
-    pub resp3: bool,
-    /// The client's database.
-    pub selection: Selection,
-}
 
 /// The maximum reply size for one request or transaction, below a node's message size limit. Without it, a short request could exhaust
 /// memory: if logged, on every replica and again at every restart.
 pub(super) const REPLY_BYTES_MAX: usize = 960 << 20;
 /// The maximum reply size for a logged request. Its reply is cached, and must fit in one message between nodes when its slot moves.
 const WRITTEN_REPLY_BYTES_MAX: usize = 512 << 20;
-
-/// Who reads, and what the read may take.
-#[derive(Clone, Copy)]
-pub(super) struct ReadBounds {
-    pub is_script: bool,
-    pub reply_bytes_max: usize,
-    /// A longer reply is only measured.
-    pub unmeasured_bytes_max: usize,
-    pub work: WorkLimit,
-}
 
 impl Undoable {
     fn command(spec: &CommandSpec, args: Args<'_>) -> Self {

@@ -3,9 +3,9 @@
 //! Keys are spread at random, so each request incurs about six dependent cache misses: the slot, its directory, its chunk, the record and its
 //! value. Performing each step for many requests at once overlaps those misses. No state is modified.
 
-use super::entry::Entry;
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::entry::Entry;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::{Keyspace, Store};

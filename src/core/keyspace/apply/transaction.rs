@@ -4,18 +4,19 @@
 //! the requests, by the same path as standalone ones. As in Redis, an error in one request does not stop the others. All see the same log
 //! time.
 
-use super::Applied;
 use super::bounds::TransactionRisk;
-use super::bounds::memory::lacked_memory;
 use super::watch::{is_unchanged, watch};
 use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::call::{CommandResult, Commands, Read, Write, WriteCall};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
+use crate::keyspace::context::Undoable;
+use crate::keyspace::cost::memory::lacked_memory;
 use crate::keyspace::cost::work::{CommandPrices, PricedCommand};
 use crate::keyspace::error::EntryError;
 use crate::keyspace::fork::Attempt;
-use crate::keyspace::scripts::{ScriptStop, Undoable};
+use crate::keyspace::outcome::Applied;
+use crate::keyspace::scripts::ScriptStop;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
 use crate::memory_hook;

@@ -10,8 +10,8 @@ use super::super::value::ValueType;
 use super::BlockedClients;
 use super::commands::offered;
 use super::waiting::Waiter;
-use crate::keyspace::apply::entry::Entry;
 use crate::keyspace::call::AwaitedType;
+use crate::keyspace::entry::{Entry, WaiterLink};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Apply, Keyspace, Store};
 use crate::planted::{self, Bug};
@@ -19,15 +19,6 @@ use crate::protocol::internal::identity::Identity;
 use crate::protocol::resp::request::Span;
 use crate::topology::history::DETACHING_FROM;
 use crate::topology::{Level, Selection, WriteId};
-
-/// Identifies one of a leader's proxy connections. It is valid for one term: the next leader detaches all waiters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WaiterLink(pub u32);
-
-impl WaiterLink {
-    /// Stands for every connection below `DETACHING_FROM`, where the log does not record it.
-    pub const UNKNOWN: Self = Self(0);
-}
 
 impl BlockedClients {
     /// Detaches the waiters of one connection, or all waiters.

@@ -1,6 +1,6 @@
 //! Encodes blocked clients and the reply cache as one byte stream, for snapshots.
 //!
-//! [Items](crate::keyspace::snapshot::item_stream), each `u8 what | fields`:
+//! [Items](crate::keyspace::store::item_stream), each `u8 what | fields`:
 //!
 //! | what | fields |
 //! | --- | --- |
@@ -15,11 +15,12 @@
 
 use std::sync::Arc;
 
+use super::BlockedClients;
 use super::waiting::{WaitQueues, Waiter};
-use super::{BlockedClients, WaiterLink};
-use crate::keyspace::apply::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
-use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
+use crate::keyspace::entry::WaiterLink;
+use crate::keyspace::reply_cache::{CacheItem, CachedAnswer, Cursor, FrozenReplyCache, Kept, Reply, ReplyCache};
 use crate::keyspace::store::fields::Fields;
+use crate::keyspace::store::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::planted::{self, Bug};
 use crate::protocol::wire::Wire;
 use crate::topology::{Slot, WriteId};

@@ -8,7 +8,7 @@
 //! Stream readers are served group by group. Consumer group readers are also retried when the key is removed, and then get their error. An
 //! `XREAD` waits with `$` resolved to the IDs at its arrival, and a proxy that has to reissue it is given those IDs.
 //!
-//! Each reply is stored under its write ID in the [`reply_cache`](super::apply::reply_cache). So a proxy can retry after losing a
+//! Each reply is stored under its write ID in the [`reply_cache`](super::reply_cache). So a proxy can retry after losing a
 //! connection or a leader, and nothing is popped twice. The proxy tracks timeouts and logs the end of a wait
 //! ([`Entry::Cancel`](super::Entry::Cancel)). The replicated state then determines the reply: nil, or whatever was popped before the
 //! cancellation.
@@ -31,9 +31,6 @@ mod waiting;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::apply::Applied;
-use super::apply::bounds::memory::lacked_memory;
-use super::apply::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use super::commands::streams::with_fixed_ids;
 use super::cost::memory;
 use super::error::EntryError;
@@ -41,6 +38,10 @@ use super::store::full_key::{FullKey, OwnedKey};
 use super::value::ValueType;
 use crate::keyspace::call::WriteCall;
 use crate::keyspace::call::scope::Scope;
+use crate::keyspace::cost::memory::lacked_memory;
+use crate::keyspace::entry::WaiterLink;
+use crate::keyspace::outcome::Applied;
+use crate::keyspace::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCacheUsage};
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, resolve, resolve_at};
@@ -53,7 +54,6 @@ use crate::topology::history::CROSS_SHARD_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot, WriteId};
 
 use crate::keyspace::call::AwaitedType;
-pub use attachment::WaiterLink;
 pub use codec::{BlockedLoader, BlockedPieces};
 use commands::attempt;
 pub use commands::{COMMANDS, execute};

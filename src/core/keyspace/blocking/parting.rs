@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::waiting::Waiter;
-use super::{BlockedClients, WaiterLink, commands};
+use super::{BlockedClients, commands};
 use crate::keyspace::Keyspace;
-use crate::keyspace::apply::reply_cache::{CachedAnswer, Reply};
 use crate::keyspace::call::AwaitedType;
 use crate::keyspace::commands::groups::members_max;
+use crate::keyspace::entry::WaiterLink;
+use crate::keyspace::reply_cache::{CachedAnswer, Reply};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{ASK_AGAIN, CommandId, CommandSpec, StreamRead, resolve};
 use crate::protocol::resp::request::{Args, parse_array};

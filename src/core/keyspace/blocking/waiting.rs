@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::WaiterLink;
 use crate::keyspace::call::AwaitedType;
+use crate::keyspace::entry::WaiterLink;
 use crate::keyspace::store::ceiling::Ceiling;
 use crate::keyspace::store::full_key::FullKey;
 use crate::planted::{self, Bug};

@@ -15,6 +15,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Collection, SortedSet, Stream, Value};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost};
+use crate::protocol::errors;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
@@ -172,4 +173,9 @@ impl<'a> Command<'a> {
             Some(inputs.sum())
         }
     }
+}
+
+/// Whether a command's reply says that it lacked working memory, which stops its whole request.
+pub fn lacked_memory(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(errors::WORKING_MEMORY.as_bytes()))
 }

@@ -14,6 +14,7 @@ mod tests;
 
 use std::cell::{Cell, OnceCell, RefCell};
 
+use super::entry::Victim;
 use super::store::address::{ADDRESS_BYTES, Address};
 use super::store::full_key::FullKey;
 use super::store::holdings::Holding;
@@ -27,8 +28,6 @@ use crate::topology::{Database, EvictionPolicy};
 use crate::keyspace::store::last_access::Stamp;
 pub use read_table::ReadTable;
 pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
-
-const VICTIM_BYTES: usize = ADDRESS_BYTES + 8;
 
 /// A replica's local eviction state. Not replicated.
 #[derive(Debug, Default)]
@@ -51,33 +50,6 @@ pub struct Eviction {
     sampler: RefCell<sampling::Sampler>,
     /// What eviction removed since the last `take_evicted`, or `None` if no eviction entry was applied.
     evicted: Option<Holding>,
-}
-
-/// A key chosen for eviction: its address, then `u64 version`. Versions are unique within a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Victim {
-    address: Address,
-    version: u64,
-}
-
-impl Victim {
-    pub const fn address(&self) -> Address {
-        self.address
-    }
-
-    /// Appends it to the victims of an [entry](super::Entry::Evict).
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.address.encode(out);
-        out.extend_from_slice(&self.version.to_le_bytes());
-    }
-
-    /// Decodes an entry's victims, yielding `None` for a malformed one.
-    pub(super) fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Option<Self>> {
-        bytes.chunks(VICTIM_BYTES).map(|bytes| {
-            let (address, version) = Address::decode(bytes)?;
-            Some(Self { address, version: u64::from_le_bytes(version.try_into().ok()?) })
-        })
-    }
 }
 
 impl Eviction {

@@ -3,9 +3,10 @@
 //! Each table is divided by hash position into cells of a few keys, and a sample consists of whole cells. A cursor walks the cells with a
 //! stride that spreads evenly and visits each cell once per cycle. So no key appears twice in a sample, and none is skipped for long.
 
-use super::{Address, Eviction, Victim};
+use super::{Address, Eviction};
 use crate::keyspace::collections::cache_lines::{prefetch, prefetch_shared};
 use crate::keyspace::collections::chunk_map::ChunkMap;
+use crate::keyspace::entry::Victim;
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::store::slot_data::SlotData;

@@ -4,6 +4,7 @@ use super::super::Entry;
 use super::super::tests::{apply, read, whole};
 use super::super::value::{Text, Value};
 use super::*;
+use crate::keyspace::entry::VICTIM_BYTES;
 use crate::random::Random;
 use crate::topology::EvictionPolicy::*;
 use crate::topology::{Level, LogTime, Slot};

@@ -1,4 +1,4 @@
-//! Encodes the migration state as a stream of [items](crate::keyspace::snapshot::item_stream), for snapshots and digests. The data of
+//! Encodes the migration state as a stream of [items](crate::keyspace::store::item_stream), for snapshots and digests. The data of
 //! in-transit slots follows in the snapshot as slot records, in the order of [`Moves::aside`].
 //!
 //! An item is `u8 what | fields`:
@@ -31,9 +31,9 @@ use super::changes::{Base, Change, Changes};
 use super::export::{Export, ExportPhase, ExportedSlot};
 use super::import::{Import, ImportSlot, PartialKey, PartialValue};
 use super::{Moves, Past};
-use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::fields::{Fault, Fields, put_numbers};
 use crate::keyspace::store::full_key::OwnedKey;
+use crate::keyspace::store::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::ExpireAt;
 use crate::protocol::wire::Wire;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Moves;
 use super::changes::Changes;
-use super::step::ExportEndHow;
+use crate::keyspace::entry::ExportEndHow;
 use crate::keyspace::store::garbage::Garbage;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::value::Value;

@@ -11,7 +11,7 @@ use super::super::value::{Patcher, Value, ValueBuilder};
 use super::Moves;
 use super::piece::{self, PieceItem};
 use crate::keyspace::Ceiling;
-use crate::keyspace::apply::reply_cache::{Kept, ReplyCache};
+use crate::keyspace::reply_cache::{Kept, ReplyCache};
 use crate::keyspace::store::cold::{Depth, Reader};
 use crate::keyspace::store::fields::{Fault, Fields, KeyHead};
 use crate::keyspace::store::full_key::{FullKey, OwnedKey};

@@ -66,7 +66,6 @@ pub use export::{DataSize, Export, ExportPhase};
 pub use import::Import;
 pub use past::Past;
 pub use reader::{BadCursor, ExportReader, Next, Piece};
-pub use step::{ExportEndHow, KIND_FIRST, KIND_LAST, Step};
 
 /// A shard's active migrations, and its history of finished ones. Cheap to clone.
 #[derive(Clone, Debug, Default)]

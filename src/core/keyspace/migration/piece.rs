@@ -25,7 +25,7 @@
 
 use super::super::blocking::Waiter;
 use super::super::value::{StreamPlace, Value};
-use crate::keyspace::apply::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
+use crate::keyspace::reply_cache::{CachedAnswer, Kept, Reply, SessionState};
 use crate::keyspace::store::fields::{Fault, Fields, KeyHead, put_numbers};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;

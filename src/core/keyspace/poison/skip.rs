@@ -3,8 +3,8 @@
 //! A skip runs no command. It advances log time, releases the locks that the entry would have released, and caches an error under each of
 //! its write IDs, so that retries further down the log do nothing.
 
-use crate::keyspace::apply::Applied;
 use crate::keyspace::apply::exactly_once::{part_of, record_slot};
+use crate::keyspace::outcome::Applied;
 use crate::keyspace::{Entry, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::errors;

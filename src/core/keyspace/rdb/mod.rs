@@ -10,11 +10,10 @@
 //! to at most [`EXPANDED_BYTES_MAX`] in total; duplicate items and surplus data are errors.
 //!
 //! `file` reads whole RDB files, and transcodes the formats of Redis 7.4 and later. `modules` has JSON documents and Bloom filters.
-//! Other module types are deliberately unsupported. `aof` replays the commands that follow the RDB part of an AOF.
+//! Other module types are deliberately unsupported.
 //!
 //! `RESTORE` decodes its payload at apply, so all replicas reach the same result.
 
-pub(super) mod aof;
 mod cbor;
 mod contents;
 mod crc64;

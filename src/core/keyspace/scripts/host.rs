@@ -6,19 +6,19 @@ use std::cell::Cell;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::apply::{Applied, Read, ReadAt};
 use super::ScriptStop;
 use super::api::{self, ApiFunction, raise};
 use super::convert::{argument_bytes, error_table, take_arguments, value_of_reply};
 use super::fault::uncaught;
-use crate::keyspace::apply::ReadBounds;
-use crate::keyspace::apply::bounds::memory::lacked_memory;
 use crate::keyspace::call::scope::{Caller, Scope};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
+use crate::keyspace::context::{ReadAt, ReadBounds};
+use crate::keyspace::cost::memory::lacked_memory;
 use crate::keyspace::cost::prices::{
     self, CALL_STEPS, KEPT_KEY_STEPS, MATCHED_BYTES, MEMORY_BYTES_MAX, MEMORY_BYTES_ON_FORK,
 };
 use crate::keyspace::cost::work::{self, CommandPrices, PricedCommand};
+use crate::keyspace::outcome::{Applied, Read};
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::tier::{Needs, WorkingSet};
 use crate::keyspace::{Apply, FullKey, Keyspace};

@@ -47,10 +47,11 @@ use self::budget::StepLimit;
 use self::host::{CallBuffers, RemoteCall, ScriptHost, StateAccess};
 use self::pins::PinnedSources;
 use self::sources::CompiledCache;
-use super::apply::{Applied, Read, ReadAt};
 use super::cost::prices::{self, RUN_STEPS, STEPS_MAX};
 use super::fork::TurnWork;
 use crate::keyspace::call::undo::Outcome;
+use crate::keyspace::context::{ReadAt, Undoable};
+use crate::keyspace::outcome::{Applied, Read};
 use crate::keyspace::{Apply, Keyspace};
 use crate::lua::Bytecode;
 use crate::planted::{self, Bug};
@@ -132,15 +133,6 @@ impl ScriptStop {
             _ => ReplyWriter::new(out, false).error(self.error()),
         }
     }
-}
-
-/// A request that runs under the undo log.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Undoable {
-    pub is_transaction: bool,
-    pub has_scripts: bool,
-    /// Its length, if it is held to the grant. Every replica must then run it under the undo log.
-    pub granted_beyond: Option<usize>,
 }
 
 /// Script metrics of one replica, including reads, since its state was created or loaded. Not replicated.

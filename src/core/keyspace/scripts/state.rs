@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::fields::{Fields, put_numbers};
+use crate::keyspace::store::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::protocol::script::Sha;
 
 /// The replicated part of a shard's scripting state.

@@ -22,7 +22,6 @@
 //! Invariants: allocation is proportional to the bytes received, never to a claimed length; corrupt input gives an error, never a panic.
 
 mod digest;
-pub(super) mod item_stream;
 mod loader;
 pub(super) mod restore;
 mod writer;
@@ -30,21 +29,21 @@ mod writer;
 use std::sync::Arc;
 
 use super::Ceiling;
-use super::apply::reply_cache::ReplyCache;
 use super::blocking::BlockedPieces;
 use super::migration::{Aside, MovesPieces};
 use super::scripts::ScriptItems;
 use super::store::StoreHeader;
 use super::store::ceiling::WriteGate;
+use super::store::item_stream::ItemPieces;
 use super::store::slot_data::SlotData;
 use super::store::totals::Usage;
 use super::txn::LedgerItems;
 use crate::keyspace::Keyspace;
+use crate::keyspace::reply_cache::ReplyCache;
 use crate::keyspace::store::cold::{ReadError, Reader};
 use crate::planted::{self, Bug};
 use crate::protocol::work_limit::WorkLimit;
 use crate::topology::{LogTime, SLOT_COUNT, Slot};
-use item_stream::ItemPieces;
 
 pub use loader::Loader;
 pub use writer::Pieces;

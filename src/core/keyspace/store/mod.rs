@@ -15,6 +15,7 @@ pub(super) mod fields;
 pub(super) mod full_key;
 pub(super) mod garbage;
 pub(super) mod holdings;
+pub(super) mod item_stream;
 pub(super) mod key;
 pub(super) mod last_access;
 pub(super) mod limits;

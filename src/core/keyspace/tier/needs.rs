@@ -9,13 +9,12 @@
 //! blocks on the disk.
 
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
-use crate::keyspace::eviction::Victim;
+use crate::keyspace::entry::Victim;
 use crate::keyspace::store::address::Address;
 use crate::keyspace::store::cold::Depth;
 use crate::keyspace::store::cold::layout::Section;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::table::SMALL_BYTES_MAX;
-use crate::keyspace::txn::take_if_present;
 use crate::keyspace::{Entry, Keyspace, QueueStep, Step, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{
@@ -26,6 +25,7 @@ use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::protocol::wire::take_if_present;
 use crate::topology::history::REQUEST_BOUNDS_FROM;
 use crate::topology::{Database, LogTime, Selection, Slot};
 

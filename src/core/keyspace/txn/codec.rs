@@ -1,7 +1,7 @@
 //! Snapshot encoding of two-phase commit state: locks and commit decisions. A shard that never had a lock writes nothing.
 
 use super::{LockLedger, SlotLock};
-use crate::keyspace::snapshot::item_stream::{ItemPieces, ItemReader, ItemSource};
+use crate::keyspace::store::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::slot_time::ShardClock;
 use crate::protocol::internal::txn::{LockName, SlotList};
 use crate::protocol::wire::{Wire, wire_enum};

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::OwnLocks;
-use super::scratch::take_if_present;
-use crate::keyspace::apply::Applied;
-use crate::keyspace::apply::reply_cache::{CacheLookup, CachedAnswer, Reply};
+use crate::keyspace::outcome::Applied;
+use crate::keyspace::reply_cache::{CacheLookup, CachedAnswer, Reply};
 use crate::keyspace::{Apply, Keyspace};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{WaiterEffect, resolve};
@@ -17,6 +16,7 @@ use crate::protocol::internal::txn::{DecidedWrite, Directive, Operation};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
+use crate::protocol::wire::take_if_present;
 use crate::topology::Database;
 
 impl Apply<'_> {

@@ -6,7 +6,6 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use super::super::apply::ReadAt;
 use super::super::scripts::{RemoteRun, ScriptCounts, ScriptStop};
 use super::commands::{PendingReply, TxnCall};
 use super::execution::{ExecutionStart, Subscribers};
@@ -14,6 +13,7 @@ use super::part::Growth;
 use super::parts::{Asked, Halt, OPERATIONS_MAX, Parts, Purpose};
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::watch::is_unchanged;
+use crate::keyspace::context::ReadAt;
 use crate::keyspace::poison::failpoint::{self, Site};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Route, resolve_at};

@@ -44,16 +44,15 @@ pub use expiries::LockTimes;
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
 pub use prediction::Experience;
-pub(super) use scratch::take_if_present;
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
-use super::apply::Applied;
 use super::commands::changed_bytes::keep_changed_bytes;
 use super::error::EntryError;
 use super::fork::Attempt;
 use super::store::slot_set::SlotSet;
 use super::store::slot_time::ShardClock;
 use crate::keyspace::call::scope::Scope;
+use crate::keyspace::outcome::Applied;
 use crate::keyspace::{Apply, Keyspace};
 use crate::memory_hook;
 use crate::planted::{self, Bug};

@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::prediction::{OperationTraits, Predictor};
-use super::scratch::take_if_present;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::txn::{Directive, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX};
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
+use crate::protocol::wire::take_if_present;
 use crate::topology::{ShardId, Slot};
 
 /// The operations of one message end with the first that exceeds this size.

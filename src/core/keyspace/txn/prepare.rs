@@ -3,8 +3,8 @@
 use super::lent::{LendError, LendLimits};
 use super::scan::ScanStreak;
 use crate::keyspace::Apply;
-use crate::keyspace::apply::bounds::memory::lacked_memory;
 use crate::keyspace::call::events::{EventClass, Recording};
+use crate::keyspace::cost::memory::lacked_memory;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::slot_data::SlotData;
 use crate::keyspace::store::slot_holds::SlotHolds;

@@ -29,7 +29,7 @@ use crate::protocol::internal::txn::{
     CollectCursor, Directive, Operation, OperationAnswer, PrepareReport, TRAVEL_BYTES_MAX,
 };
 use crate::protocol::resp::request::{Args, Span, parse_array};
-use crate::protocol::wire::Wire;
+use crate::protocol::wire::{Wire, take_if_present};
 use crate::topology::history::REQUEST_BOUNDS_FROM;
 use crate::topology::{Database, Slot};
 
@@ -282,12 +282,6 @@ impl ForkedPrepare {
         (*trial, *answers) = (self.trial, self.answers);
         self.progress.count
     }
-}
-
-/// Takes a `T` from a stream that may continue with something else.
-pub fn take_if_present<'a, T: Wire<'a>>(rest: &mut &'a [u8]) -> Option<T> {
-    let mut after = *rest;
-    T::take(&mut after).inspect(|_| *rest = after)
 }
 
 impl Prepared {

@@ -4,7 +4,7 @@ use super::super::tests::{apply, read, tick, try_apply, try_read, whole};
 use super::super::{Entry, Loader, Read};
 use super::*;
 use crate::keyspace::WaiterLink;
-use crate::keyspace::migration::Step;
+use crate::keyspace::entry::Step;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, OperationAnswer, SlotList};
 use crate::protocol::resp::request::write_array;

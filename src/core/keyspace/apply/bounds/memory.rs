@@ -12,7 +12,6 @@ use crate::keyspace::call::{CommandResult, ReadCall, WriteCall, meter};
 use crate::keyspace::cost::memory::hold_for;
 use crate::keyspace::{Apply, Store};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost, Flag, Route};
-use crate::protocol::errors;
 use crate::protocol::excess::{Excess, VALUE_BYTES_MAX};
 use crate::protocol::resp::request::Args;
 use crate::protocol::work_limit::WorkLimit;
@@ -51,11 +50,6 @@ pub fn write_holding(work: WorkLimit, spec: &CommandSpec, call: &mut WriteCall<'
 /// The limit that a reply has exceeded if it is too long.
 pub const fn excess_of_reply(work: WorkLimit) -> Excess {
     if work.read_reply_bytes() < REPLY_BYTES_MAX { Excess::Memory } else { Excess::Reply }
-}
-
-/// Whether a command's reply says that it lacked working memory, which stops its whole request.
-pub fn lacked_memory(reply: &[u8]) -> bool {
-    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(errors::WORKING_MEMORY.as_bytes()))
 }
 
 /// The memory that the changes of a script or transaction take until it ends.

@@ -7,11 +7,12 @@
 
 pub(in crate::keyspace) mod memory;
 
-use super::Applied;
 use super::ceiling::{FEW_ARGUMENTS_MAX, needs_grant};
 use crate::keyspace::call::CommandResult;
 use crate::keyspace::call::scope::Scope;
-use crate::keyspace::scripts::{ScriptStop, Undoable};
+use crate::keyspace::context::Undoable;
+use crate::keyspace::outcome::Applied;
+use crate::keyspace::scripts::ScriptStop;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::{Apply, Store};

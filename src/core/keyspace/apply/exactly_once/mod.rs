@@ -8,14 +8,14 @@
 //!
 //! Then it is executed and its reply is cached, even if that is an error. A refused write leaves no cached reply.
 
-use super::Applied;
 use super::bounds::may_repeat_values;
-use super::entry::rejected;
 use super::prefetch::{PREFETCHED_ENTRIES, PREFETCHED_KEYS_MAX};
-use super::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
+use crate::keyspace::entry::rejected;
 use crate::keyspace::error::EntryError;
+use crate::keyspace::outcome::Applied;
+use crate::keyspace::reply_cache::{CacheLookup, CachedAnswer, Reply, ReplyCache};
 use crate::memory_hook;
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;

@@ -7,8 +7,8 @@
 #[cfg(test)]
 mod tests;
 
+use crate::keyspace::context::Undoable;
 use crate::keyspace::cost::worst_case;
-use crate::keyspace::scripts::Undoable;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Apply, Keyspace, Store};
 use crate::planted::{self, Bug};

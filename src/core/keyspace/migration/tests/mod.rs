@@ -8,6 +8,7 @@ mod world;
 use super::super::tests::{SEED, apply, read, tick, try_apply, try_read, whole};
 use super::super::{Applied, Entry, Keyspace, Read};
 use super::*;
+use crate::keyspace::entry::{ExportEndHow, Step};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::resp::request::write_array;
 use crate::topology::{Level, LogTime, Revision, Selection, SessionId, ShardId, WriteId};

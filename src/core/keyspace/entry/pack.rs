@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::entry::{Entry, KIND_PACK, first_byte, level_of};
+use crate::keyspace::entry::{Entry, KIND_PACK, first_byte, level_of};
 use crate::keyspace::error::EntryError;
 use crate::topology::Level;
 

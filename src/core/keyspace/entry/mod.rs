@@ -11,7 +11,7 @@
 //! | 8 block | from level 2 on `u32` [connection](WaiterLink); then as 1, always with an identity |
 //! | 9 cancel | `u8 how`, `u8 flags`, `u16 slot`, identity |
 //! | 10 cover | as 1, a [slot set and a request](crate::protocol::internal::coverage) instead of the request |
-//! | 11 pack | a [batch of entries](super::pack) |
+//! | 11 pack | a [batch of entries](pack) |
 //! | 12 clock | `i64 milliseconds`; from level 1 on |
 //! | 13 evict | [victims](crate::keyspace::Victim); from level 1 on |
 //! | 16 mark | `u64 id` |
@@ -25,7 +25,7 @@
 //! | 25 expire | [addresses](crate::keyspace::Address); from level 2 on |
 //! | 26 ceiling | a [`Ceiling`]; from level 4 on, with its grant from level 5 on, and with its limits on work and replies from level 6 on |
 //! | 27 resume | nothing; from level 4 on |
-//! | 32 to 40 | [slot migration steps](crate::keyspace::migration::Step) |
+//! | 32 to 40 | [slot migration steps](crate::keyspace::entry::Step) |
 //!
 //! A client's entry records the [ownership](crate::keyspace::Keyspace::ownership) counter that the leader had seen when it proposed the
 //! entry. Slots gained later refuse the entry, so that it cannot overtake an earlier request that was refused.
@@ -33,10 +33,11 @@
 //! Entries outlive the release that wrote them. An unknown [feature level](Level) or kind stops the replica and is never skipped. The
 //! feature level also determines how the entry is applied: see [`Store::level`](crate::keyspace::Store::level).
 
-use crate::keyspace::blocking::WaiterLink;
+mod move_step;
+pub(super) mod pack;
+mod victim;
+
 use crate::keyspace::error::EntryError;
-use crate::keyspace::eviction::Victim;
-use crate::keyspace::migration::{KIND_FIRST, KIND_LAST, Step};
 use crate::keyspace::store::address::Address;
 use crate::keyspace::store::ceiling::Ceiling;
 use crate::keyspace::store::fields::put_numbers;
@@ -46,6 +47,12 @@ use crate::protocol::internal::request_kind::{Named, WriteKind};
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::history::{CEILINGS_FROM, DETACHING_FROM, TIERED_FROM};
 use crate::topology::{Level, LogIndex, LogTime, Selection, Slot};
+
+pub use move_step::{ExportEndHow, Step};
+use move_step::{KIND_FIRST, KIND_LAST};
+#[cfg(test)]
+pub(super) use victim::VICTIM_BYTES;
+pub use victim::Victim;
 
 const KIND_WRITE: u8 = 1;
 const KIND_TICK: u8 = 2;
@@ -594,6 +601,15 @@ fn take<const N: usize>(bytes: &[u8]) -> Result<([u8; N], &[u8]), EntryError> {
 
 fn end<'a>(rest: &[u8], entry: Entry<'a>) -> Result<Entry<'a>, EntryError> {
     if rest.is_empty() { Ok(entry) } else { Err(EntryError::Malformed("longer than its kind needs")) }
+}
+
+/// Identifies one of a leader's proxy connections. It is valid for one term: the next leader detaches all waiters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaiterLink(pub u32);
+
+impl WaiterLink {
+    /// Stands for every connection below `DETACHING_FROM`, where the log does not record it.
+    pub const UNKNOWN: Self = Self(0);
 }
 
 #[cfg(test)]

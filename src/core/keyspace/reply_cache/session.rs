@@ -162,7 +162,7 @@ impl SessionReplies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::apply::reply_cache::reply::Reply;
+    use crate::keyspace::reply_cache::reply::Reply;
 
     fn kept(sequence: u64) -> Kept {
         Kept { sequence, slot: None, answer: CachedAnswer::Reply(Reply::new(&sequence.to_le_bytes())) }

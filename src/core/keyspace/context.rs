@@ -13,7 +13,8 @@ use std::ops::Deref;
 use crate::keyspace::call::scope::{EntryState, Scope};
 use crate::keyspace::{KeyWriter, Keyspace};
 use crate::protocol::resp::request::Span;
-use crate::topology::{Database, Slot};
+use crate::protocol::work_limit::WorkLimit;
+use crate::topology::{Database, LogTime, Selection, Slot};
 
 /// Write access to a keyspace on behalf of one entry. It dereferences to the keyspace for reading.
 #[derive(Debug)]
@@ -80,4 +81,33 @@ impl Apply<'_> {
     pub fn admits(&self, slot: Slot) -> bool {
         self.state.admits(slot, self.scope.caller.seen)
     }
+}
+
+/// The context of a read: the clock and the client's settings.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadAt {
+    /// The reader's clock. Log time is used instead if it is later.
+    pub clock: LogTime,
+    pub resp3: bool,
+    /// The client's database.
+    pub selection: Selection,
+}
+
+/// Who reads, and what the read may take.
+#[derive(Clone, Copy)]
+pub(super) struct ReadBounds {
+    pub is_script: bool,
+    pub reply_bytes_max: usize,
+    /// A longer reply is only measured.
+    pub unmeasured_bytes_max: usize,
+    pub work: WorkLimit,
+}
+
+/// A request that runs under the undo log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Undoable {
+    pub is_transaction: bool,
+    pub has_scripts: bool,
+    /// Its length, if it is held to the grant. Every replica must then run it under the undo log.
+    pub granted_beyond: Option<usize>,
 }

@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::file::RdbKey;
-use super::{ValueContents, decode_libraries, dump};
-use crate::keyspace::apply::entry::Entry;
 use crate::keyspace::commands::json::may_round_in_redis;
+use crate::keyspace::entry::Entry;
+use crate::keyspace::rdb::file::RdbKey;
+use crate::keyspace::rdb::{ValueContents, decode_libraries, dump};
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_time::SlotTime;

@@ -1,7 +1,7 @@
 //! Commands in, keys out.
 
-use super::super::tests::{describe, load};
 use super::*;
+use crate::keyspace::rdb::tests::{describe, load};
 use crate::protocol::resp::request::{parse_array, split_words};
 
 const NOW: LogTime = LogTime(1_000_000);
