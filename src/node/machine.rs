@@ -121,7 +121,7 @@ impl Machine {
                 if let Some(limit) = limit
                     && !keyspace.pauses(&entry)
                 {
-                    if keyspace.may_lack()
+                    if keyspace.disk().may_lack()
                         && let Some(outcome) = lack_of(keyspace, &entry)
                     {
                         return Ok(outcome);
@@ -286,7 +286,7 @@ pub fn summarize(shard: ShardId, data: &[u8]) -> Option<EntrySummary> {
 /// What has to happen before an entry can be applied, if anything.
 #[inline(never)]
 fn lack_of(keyspace: &mut Keyspace, entry: &Entry<'_>) -> Option<EntryOutcome> {
-    let needs = keyspace.needs(entry);
+    let needs = keyspace.disk_mut().needs(entry);
     if needs.missing.is_empty() { needs.blocks.then_some(EntryOutcome::Slow) } else { Some(EntryOutcome::Cold) }
 }
 

@@ -109,7 +109,9 @@ pub use store::sizing::LocalSizing;
 pub use store::slot_set::SlotSet;
 pub use store::slot_time::{RAISED_MS, SlotTime};
 pub use store::totals::Usage;
-pub use tier::{BlockingError, Change, Checkpoint, Commit, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened};
+pub use tier::{
+    BlockingError, Change, Checkpoint, Commit, DiskView, DueKeys, Fetch, Fetched, Generations, Need, Needs, Opened,
+};
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, Experience, ForkedPrepare, ForkedRun, LockLedger, LockTimes,
     Prepared, ScratchKeyspace, SlotLock,

@@ -141,7 +141,7 @@ impl Keyspace {
     }
 
     /// Slots with keys or fields expired at `clock`, most overdue first, each with a number of removals. The numbers total at most
-    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot. A tiered shard uses [`Self::find_due`] instead.
+    /// `removals_max`. The leader logs a [`Sweep`](super::Entry::Sweep) for each slot. A tiered shard uses [`find_due`](super::DiskView::find_due) instead.
     pub fn due_sweeps(&self, clock: LogTime, removals_max: usize) -> Vec<(Slot, u32)> {
         let (mut left, mut sweeps) = (removals_max, Vec::new());
         for slot in self.due_slots(clock).filter(|slot| !self.is_locked(*slot)) {

@@ -104,7 +104,8 @@ impl Replica {
         match head.kind {
             RequestKind::Write(_) => self.log.is_leading(),
             RequestKind::Read(ReadKind { covers: false, .. }) => {
-                let is_cold = |(_, args)| contained(|| keyspace.is_cold_read(args, head.selection)).unwrap_or(false);
+                let is_cold =
+                    |(_, args)| contained(|| keyspace.disk().is_cold_read(args, head.selection)).unwrap_or(false);
                 parse_read(body, false, spans).is_some_and(is_cold)
             }
             _ => false,
@@ -118,14 +119,15 @@ impl Replica {
         let covers = match &head.kind {
             RequestKind::Write(kind) if leads => {
                 let entry = Entry::of_write(kind, body, keyspace.log_time(), 0, false, 0, head.selection);
-                return needs_by(|| keyspace.needs_ahead(&entry));
+                return needs_by(|| keyspace.disk_mut().needs_ahead(&entry));
             }
             RequestKind::Write(_) | RequestKind::CrossShard(_) => return Needs::default(),
             RequestKind::Read(ReadKind { covers, .. }) => *covers,
             RequestKind::Listen => false,
         };
-        parse_read(body, covers, spans)
-            .map_or_else(Needs::default, |(_, args)| needs_by(|| keyspace.needs_of_read(args, head.selection)))
+        parse_read(body, covers, spans).map_or_else(Needs::default, |(_, args)| {
+            needs_by(|| keyspace.disk_mut().needs_of_read(args, head.selection))
+        })
     }
 
     fn exceeds_working_set(&self, needs: &Needs) -> bool {
@@ -145,7 +147,11 @@ impl Replica {
             RequestKind::Write(kind) => {
                 let uses_full_value = !exceeds && needs.largest_bytes >= verdict.working_set_bytes;
                 let grows = self.keyspace().filter(|_| uses_full_value).map_or(Some(false), |it| {
-                    it.grows_full_value(kind.body(request.body), request.head.selection, verdict.working_set_bytes)
+                    it.disk().grows_full_value(
+                        kind.body(request.body),
+                        request.head.selection,
+                        verdict.working_set_bytes,
+                    )
                 });
                 let limit = if exceeds {
                     SizeLimit::Request
@@ -195,9 +201,9 @@ impl Replica {
             let count = needs.missing.len();
             let earlier = std::mem::replace(pins, self.fetch(needs, Waiter::Client(client)));
             if let Some(keyspace) = self.log.keyspace_mut() {
-                earlier.into_iter().for_each(|address| keyspace.unpin(address));
+                earlier.into_iter().for_each(|address| keyspace.disk_mut().unpin(address));
                 if planted::is(Bug::ParkedUnpinned) {
-                    pins.drain(..).for_each(|address| keyspace.unpin(address));
+                    pins.drain(..).for_each(|address| keyspace.disk_mut().unpin(address));
                 }
             }
             queue.await_fetches(count);
@@ -233,7 +239,7 @@ impl Replica {
     fn fetch(&mut self, mut needs: Needs, waiter: Waiter) -> Vec<Address> {
         let Some(keyspace) = self.log.keyspace_mut() else { return Vec::new() };
         if needs.missing.len() > UNSIZED_KEYS_MAX {
-            keyspace.ask_for_heads_first(&mut needs.missing);
+            keyspace.disk().ask_for_heads_first(&mut needs.missing);
         }
         self.tier.fetch(keyspace, needs, waiter)
     }
@@ -287,9 +293,9 @@ impl Replica {
         for (number, (index, data)) in parts.iter().enumerate() {
             let Ok(entry) = Entry::decode(data) else { return };
             let (needs, waiter) = if number == 0 {
-                (keyspace.needs(&entry), Waiter::Apply)
+                (keyspace.disk_mut().needs(&entry), Waiter::Apply)
             } else {
-                (needs_by(|| keyspace.needs_ahead(&entry)), Waiter::Nobody)
+                (needs_by(|| keyspace.disk_mut().needs_ahead(&entry)), Waiter::Nobody)
             };
             self.tier.fetch_for_entry(keyspace, needs, *index, waiter);
         }
@@ -305,7 +311,7 @@ impl Replica {
         for entry in unpack(data).filter_map(|part| part.and_then(Entry::decode).ok()) {
             // A leader has fetched for its clients' writes before it proposed them.
             if !leads || matches!(entry, Entry::CrossShard { .. } | Entry::Evict { .. } | Entry::Expire { .. }) {
-                let needs = needs_by(|| keyspace.needs_ahead(&entry));
+                let needs = needs_by(|| keyspace.disk_mut().needs_ahead(&entry));
                 self.tier.fetch_for_entry(keyspace, needs, index, Waiter::Nobody);
             }
         }
@@ -314,7 +320,7 @@ impl Replica {
     /// Fetches for operations that are prepared on a fork, so that neither their commit nor a retry waits for the disk again.
     pub(super) fn fetch_for_prepare(&mut self, operations: &[u8], now: Moment) {
         let Some(keyspace) = self.log.keyspace_mut().filter(|keyspace| keyspace.has_cold_keys()) else { return };
-        let needs = needs_by(|| keyspace.needs_of_operations(operations));
+        let needs = needs_by(|| keyspace.disk_mut().needs_of_operations(operations));
         if !needs.missing.is_empty() && !self.exceeds_working_set(&needs) {
             let pins = self.fetch(needs, Waiter::Nobody);
             self.tier.pins().keep_for_read(now + READ_PIN_MAX * 2, pins);
@@ -330,7 +336,7 @@ impl Replica {
                 self.snapshots.is_due(options, data_bytes, replicas) || self.snapshots.has_shrunk(options, data_bytes)
             }
             Some(keyspace) => {
-                let is_due = self.snapshots.is_due(options, keyspace.cache_usage().dirty_bytes, replicas);
+                let is_due = self.snapshots.is_due(options, keyspace.disk().cache_usage().dirty_bytes, replicas);
                 self.is_fit() && (is_due || self.log.backlog().is_pausing() || self.tier.is_checkpoint_due(keyspace))
             }
         }

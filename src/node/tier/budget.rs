@@ -78,7 +78,7 @@ impl Load {
             let bytes = keyspace.usage().bytes;
             return Self { resident_bytes: bytes + replies, unconverted_bytes: bytes, ..Self::default() };
         }
-        let usage = keyspace.cache_usage();
+        let usage = keyspace.disk().cache_usage();
         let (resident_bytes, queue_bytes) = (usage.resident_bytes + replies, usage.queue_bytes);
         let load = Self { resident_bytes, clean_bytes: usage.clean_bytes(), queue_bytes, ..Self::default() };
         let (dirty_bytes, writing_bytes, dirty_addresses) =

@@ -108,7 +108,7 @@ impl FetchPermits {
         pins: &Pins,
         now: Moment,
     ) -> bool {
-        let bytes = COPIES * keyspace.known_bytes_at(address);
+        let bytes = COPIES * keyspace.disk().known_bytes_at(address);
         let permit = if urgency == Urgency::Ahead {
             self.permits.take_if_free(Lane::Fetches, bytes)
         } else if self.blocks_oldest(urgency, keyspace, pins) {
@@ -140,7 +140,7 @@ impl FetchPermits {
         {
             return false;
         }
-        let is_pinned = keyspace.is_pinned(oldest.address);
+        let is_pinned = keyspace.disk().is_pinned(oldest.address);
         match urgency {
             Urgency::Apply { is_within_entry } => is_pinned || is_within_entry,
             // The pins of a request that has continued end without any fetch.
@@ -157,7 +157,7 @@ impl FetchPermits {
     pub fn checkpoint_begins(&mut self, keyspace: &Keyspace) {
         self.wants_checkpoint = false;
         for held in &mut self.held {
-            if held.stage == Stage::Loaded && keyspace.dirty_bytes_at(held.address) > 0 {
+            if held.stage == Stage::Loaded && keyspace.disk().dirty_bytes_at(held.address) > 0 {
                 held.stage = Stage::Storing;
             }
         }
@@ -170,9 +170,9 @@ impl FetchPermits {
 
     /// Returns the permits of the values that could be dropped now.
     pub fn review(&mut self, keyspace: &Keyspace, now: Moment) {
-        let is_dirty = |held: &Held| keyspace.dirty_bytes_at(held.address) > 0;
+        let is_dirty = |held: &Held| keyspace.disk().dirty_bytes_at(held.address) > 0;
         self.held.retain(|held| {
-            let is_needed = held.stage == Stage::Fetching || keyspace.is_pinned(held.address) || is_dirty(held);
+            let is_needed = held.stage == Stage::Fetching || keyspace.disk().is_pinned(held.address) || is_dirty(held);
             is_needed && now.since(held.since) < HELD_MAX
         });
         self.wants_checkpoint = self.held.iter().any(is_dirty) && self.permits.is_contended(Lane::Fetches, now);

@@ -115,7 +115,7 @@ impl Fetches {
         while self.inline_bytes > 0
             && let Some(&need) = missing.last()
         {
-            let Some(bytes) = keyspace.fetch_inline(need) else {
+            let Some(bytes) = keyspace.disk_mut().fetch_inline(need) else {
                 self.inline_bytes = 0;
                 return;
             };
@@ -204,14 +204,14 @@ impl Fetches {
                 self.permits.fetched(address);
             } else if !wanted.has_permit
                 && wanted.depth > Depth::Head
-                && keyspace.known_bytes_at(address) >= LARGE_BYTES_MIN
+                && keyspace.disk().known_bytes_at(address) >= LARGE_BYTES_MIN
             {
                 match wanted.waiters.contains(&Waiter::Apply) {
                     true => self.unpermitted.push_front(address),
                     false => self.unpermitted.push_back(address),
                 }
             } else {
-                let fetch = keyspace.start_fetch(Need { address, depth: wanted.depth });
+                let fetch = keyspace.disk_mut().start_fetch(Need { address, depth: wanted.depth });
                 (wanted.is_running, wanted.bytes) = (true, fetch.known_bytes());
                 self.running_bytes += wanted.bytes;
                 batch.push(fetch);
@@ -242,7 +242,7 @@ impl Fetches {
         self.counts.time += took;
         for fetched in batch {
             let address = fetched.address();
-            let has_failed = keyspace.install(fetched).is_err();
+            let has_failed = keyspace.disk_mut().install(fetched).is_err();
             self.failed.extend(has_failed.then_some(address));
             self.counts.failures += u64::from(has_failed);
             self.permits.fetched(address);

@@ -28,7 +28,7 @@ impl HotValues {
     pub fn bytes(&mut self, keyspace: &Keyspace, dirty_bytes: u64) -> u64 {
         if dirty_bytes.abs_diff(self.dirty_bytes) > self.written_bytes / RECOUNT_ONE_IN {
             self.dirty_bytes = dirty_bytes;
-            self.hot_bytes = self.written.iter().map(|address| keyspace.dirty_bytes_at(*address)).sum();
+            self.hot_bytes = self.written.iter().map(|address| keyspace.disk().dirty_bytes_at(*address)).sum();
         }
         self.hot_bytes.min(dirty_bytes)
     }

@@ -124,12 +124,15 @@ impl TierJob {
                 Outcome::Scrubbed
             }
             Task::Remove(replaced) => Outcome::Removed(replaced.remove()),
-            Task::FindDue { state, clock, most } => Outcome::Due(state.find_due(clock, most).unwrap_or_default()),
+            Task::FindDue { state, clock, most } => {
+                Outcome::Due(state.disk().find_due(clock, most).unwrap_or_default())
+            }
             Task::ChooseVictims { mut state, wanted, clock, seed } => Outcome::Victims(
-                state.choose_victims_blocking(wanted, clock, &mut Random::new(seed)).unwrap_or_default(),
+                state.disk_mut().choose_victims_blocking(wanted, clock, &mut Random::new(seed)).unwrap_or_default(),
             ),
             Task::Export { mut state, position, sizes } => {
-                let pieces = state.read_export_blocking(position.export.number, position.reader.clone(), sizes);
+                let pieces =
+                    state.disk_mut().read_export_blocking(position.export.number, position.reader.clone(), sizes);
                 Outcome::Exported(position, pieces.unwrap_or_default())
             }
         };

@@ -209,7 +209,7 @@ impl Tier {
     pub(super) fn stats(&self, keyspace: &Keyspace) -> TierStats {
         let (hits, misses) = self.parking.counts();
         TierStats {
-            cache: keyspace.cache_usage(),
+            cache: keyspace.disk().cache_usage(),
             store: self.upkeep.usage(),
             fetches: self.fetches.counts(),
             hits,
@@ -223,7 +223,7 @@ impl Tier {
 
     /// Updates the node's totals. `log_bytes` is what a restart would replay. A replica that cannot take a checkpoint is not `fit`.
     pub(super) fn report_load(&mut self, keyspace: &Keyspace, log_bytes: u64, is_fit: bool, now: Moment) {
-        self.stored_bytes = self.stored_bytes.max(keyspace.cache_usage().disk_only_bytes);
+        self.stored_bytes = self.stored_bytes.max(keyspace.disk().cache_usage().disk_only_bytes);
         self.share.update(Load::of(keyspace, &mut self.hot_values, log_bytes, is_fit), now);
     }
 
@@ -245,7 +245,7 @@ impl Tier {
     pub(super) fn begin_checkpoint(&mut self, keyspace: &mut Keyspace, point: SnapshotPoint) -> bool {
         let Some(files) = self.files.clone() else { return false };
         debug_assert!(!self.is_checkpointing, "one checkpoint is written at a time");
-        let Some(checkpoint) = keyspace.begin_checkpoint() else { return false };
+        let Some(checkpoint) = keyspace.disk_mut().begin_checkpoint() else { return false };
         (self.is_checkpointing, self.stored_bytes) = (true, keyspace.usage().bytes + keyspace.aside_bytes());
         self.fetches.permits_mut().checkpoint_begins(keyspace);
         let store = ReplicaStore::of(keyspace).cloned();
@@ -266,7 +266,7 @@ impl Tier {
             self.fetches.run_inline(keyspace, &mut needs.missing, self.share.verdict());
         }
         self.fetches.want(&needs.missing, waiter);
-        needs.used.iter().for_each(|address| keyspace.pin(*address));
+        needs.used.iter().for_each(|address| keyspace.disk_mut().pin(*address));
         needs.used
     }
 
@@ -370,23 +370,23 @@ impl Tier {
                 Pending::Checkpoint(Some((hot_values, commit, view))) => {
                     debug_assert!(self.is_checkpointing, "the result is that of this keyspace's checkpoint");
                     self.hot_values = hot_values;
-                    keyspace.finish_checkpoint(&commit, view);
+                    keyspace.disk_mut().finish_checkpoint(&commit, view);
                     self.fetches.permits_mut().checkpoint_ended();
                     self.garbage.add(commit);
                     self.is_checkpointing = false;
                 }
                 Pending::Checkpoint(None) => {
-                    keyspace.abort_checkpoint();
+                    keyspace.disk_mut().abort_checkpoint();
                     self.is_checkpointing = false;
                 }
-                Pending::Due(due) => keyspace.refresh_timers(due),
+                Pending::Due(due) => keyspace.disk_mut().refresh_timers(due),
             }
         }
         if !self.is_checkpointing
             && self.upkeep.take_new_files()
             && let Some(view) = ReplicaStore::of(keyspace).map(ReplicaStore::view)
         {
-            keyspace.refresh_view(view);
+            keyspace.disk_mut().refresh_view(view);
         }
     }
 
@@ -396,7 +396,7 @@ impl Tier {
         keyspace.remember_cold_reads(|| self.share.cold_reads());
         let owed = self.share.owed_bytes();
         if owed > 0 {
-            self.share.pay(keyspace.shrink(owed, DROPS_MAX, clock, &mut self.random));
+            self.share.pay(keyspace.disk_mut().shrink(owed, DROPS_MAX, clock, &mut self.random));
         }
         loop {
             while let Some(batch) = self.fetches.next_batch(keyspace, self.share.verdict(), now) {
@@ -407,10 +407,10 @@ impl Tier {
             }
         }
         if let Some(most) = self.expired.start() {
-            self.tasks.push(Task::FindDue { state: Box::new(keyspace.fork_for_due(clock, most)), clock, most });
+            self.tasks.push(Task::FindDue { state: Box::new(keyspace.disk().fork_for_due(clock, most)), clock, most });
         }
         if let Some(wanted) = self.victims.start() {
-            let (state, seed) = (Box::new(keyspace.fork_for_victims()), self.random.next());
+            let (state, seed) = (Box::new(keyspace.disk().fork_for_victims()), self.random.next());
             self.tasks.push(Task::ChooseVictims { state, wanted, clock, seed });
         }
         if let Some(files) = &self.files {

@@ -43,13 +43,13 @@ impl Pins {
     pub fn release(&mut self, keyspace: &mut Keyspace, applied: LogIndex, answered: Moment) {
         let entries = self.by_index.extract_if(..=applied, |_, _| true).flat_map(|(_, addresses)| addresses);
         let reads = self.by_time.extract_if(..=answered, |_, _| true).flat_map(|(_, addresses)| addresses);
-        entries.chain(reads).for_each(|address| keyspace.unpin_after_use(address));
+        entries.chain(reads).for_each(|address| keyspace.disk_mut().unpin_after_use(address));
     }
 
     /// Ends the pins of the entries after `next`, so that values which were fetched ahead do not fill the memory that it needs.
     pub fn release_after(&mut self, keyspace: &mut Keyspace, next: LogIndex) {
         for address in self.by_index.split_off(&next.next()).into_values().flatten() {
-            keyspace.unpin(address);
+            keyspace.disk_mut().unpin(address);
         }
     }
 

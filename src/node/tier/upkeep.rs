@@ -98,7 +98,7 @@ impl Upkeep {
             let slot = owned.next_in(from).or_else(|| owned.next_in(0));
             (self.scrub_from, self.scrub.is_running) =
                 (slot.map(|slot| (slot.index() + 1) % SLOT_COUNT), slot.is_some());
-            tasks.extend(slot.map(|slot| Task::Scrub(Box::new(keyspace.fork_for_scrub(slot)))));
+            tasks.extend(slot.map(|slot| Task::Scrub(Box::new(keyspace.disk().fork_for_scrub(slot)))));
         }
     }
 

@@ -133,7 +133,7 @@ fn offered(keyspace: &Keyspace, selection: Selection, clock: LogTime, read: &[u8
     }
     let args = Args::new(read, &spans);
     // The next attempt fetches the key.
-    if keyspace.is_cold_read(args, selection) {
+    if keyspace.disk().is_cold_read(args, selection) {
         return usize::MAX;
     }
     if args.is(0, "exists") && args.len() == 2 && keyspace.owns(selection.database.slot(args.get(1))).is_some() {

@@ -140,7 +140,8 @@ impl Workspace {
 
     /// Whether it is time to [spill](Self::spill) these keyspaces. Those that are not tiered do not count.
     pub fn is_full<'k>(&mut self, keyspaces: impl Iterator<Item = &'k Keyspace>) -> bool {
-        let resident_bytes = keyspaces.filter(|it| it.is_tiered()).map(|it| it.cache_usage().resident_bytes).sum();
+        let resident_bytes =
+            keyspaces.filter(|it| it.is_tiered()).map(|it| it.disk().cache_usage().resident_bytes).sum();
         self.kept_bytes = self.kept_bytes.min(resident_bytes);
         resident_bytes - self.kept_bytes > self.memory_bytes / 2
     }
@@ -154,12 +155,12 @@ impl Workspace {
         }
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let kept = parallel::map(threads, stored.into_iter(), |(keyspace, store)| {
-            if keyspace.view().is_none() || keyspace.cache_usage().dirty_addresses > 0 {
+            if keyspace.view().is_none() || keyspace.disk().cache_usage().dirty_addresses > 0 {
                 checkpoint(keyspace, &store)?;
             }
-            keyspace.drop_records(keyspace.cached_addresses());
+            keyspace.disk_mut().drop_all_records();
             drop(keyspace.take_garbage());
-            Ok(keyspace.cache_usage().resident_bytes)
+            Ok(keyspace.disk().cache_usage().resident_bytes)
         });
         self.kept_bytes = kept.into_iter().sum::<Result<u64, WorkError>>()?;
         Ok(())
@@ -197,9 +198,10 @@ fn store_batch(loader: &mut Loader, store: Option<&Arc<ReplicaStore>>, bytes: u6
 }
 
 fn checkpoint(keyspace: &mut Keyspace, store: &Arc<ReplicaStore>) -> Result<(), WorkError> {
-    let commit = keyspace.begin_checkpoint().expect("it is tiered, and no checkpoint is running").prepare(Vec::new());
+    let commit =
+        keyspace.disk_mut().begin_checkpoint().expect("it is tiered, and no checkpoint is running").prepare(Vec::new());
     write(store, &commit)?;
-    keyspace.finish_checkpoint(&commit, store.view());
+    keyspace.disk_mut().finish_checkpoint(&commit, store.view());
     Ok(())
 }
 

@@ -66,7 +66,7 @@ fn an_aof_gives_the_same_keys_in_the_same_order_if_they_are_cold_at_every_comman
     let mut workspace = Workspace::new(&options(dir.path(), 0));
     let cold = replay(&lines, |replay| {
         workspace.spill(replay.keyspaces_mut()).unwrap();
-        assert!(replay.keyspaces().all(|keyspace| keyspace.cache_usage().resident_bytes == 0));
+        assert!(replay.keyspaces().all(|keyspace| keyspace.disk().cache_usage().resident_bytes == 0));
     });
     assert_eq!((cold.len(), &cold), (9, &replay(&lines, |_| ())));
     assert_eq!(entries(workspace.directory.open().unwrap()), 2, "the store of the flushed database is gone");
@@ -85,7 +85,9 @@ fn records_stay_within_the_memory_and_small_data_never_touches_the_disk() {
             if workspace.is_full(replay.keyspaces()) {
                 workspace.spill(replay.keyspaces_mut()).unwrap();
             }
-            assert!(replay.keyspaces().map(|it| it.cache_usage().resident_bytes).sum::<u64>() <= memory_bytes / 2);
+            assert!(
+                replay.keyspaces().map(|it| it.disk().cache_usage().resident_bytes).sum::<u64>() <= memory_bytes / 2
+            );
         });
         assert!(keys == expected);
         assert_eq!(entries(dir.path()), directories);

@@ -55,7 +55,7 @@ fn run(mix: &'static Mix) {
         if generator.one_in(50) {
             twins.expire(generator.pick(&[0, 1, 2]));
         }
-        let usage = twins.eager().keyspace.cache_usage();
+        let usage = twins.eager().keyspace.disk().cache_usage();
         assert_eq!((usage.resident_bytes < 1000, usage.dirty_addresses), (true, 0));
         cold_keys += usage.cold_keys;
     }

@@ -31,7 +31,8 @@ fn move_slots(source: &mut Twins, target: &mut Twins, mut write: impl FnMut(&mut
         let mut readers = readers.iter_mut();
         let piece = source.agree("a piece", |replica| {
             let reader = readers.next().unwrap();
-            let pieces = replica.keyspace.fork().read_export_blocking(number, reader.clone(), (PIECE_BYTES, 1));
+            let pieces =
+                replica.keyspace.fork().disk_mut().read_export_blocking(number, reader.clone(), (PIECE_BYTES, 1));
             let piece;
             (piece, *reader) = pieces.unwrap().swap_remove(0);
             piece

@@ -59,15 +59,15 @@ impl Replica {
                 return needs.blocks;
             }
             for need in needs.missing {
-                let fetched = without_blocking(|| self.keyspace.start_fetch(need)).run();
-                without_blocking(|| self.keyspace.install(fetched)).unwrap();
+                let fetched = without_blocking(|| self.keyspace.disk_mut().start_fetch(need)).run();
+                without_blocking(|| self.keyspace.disk_mut().install(fetched)).unwrap();
             }
         }
     }
 
     pub fn apply(&mut self, entry: &Entry<'_>) -> (Applied, Vec<u8>) {
         let mut out = Vec::new();
-        if !self.fetch(|keyspace| keyspace.needs(entry)) {
+        if !self.fetch(|keyspace| keyspace.disk_mut().needs(entry)) {
             match without_blocking(|| self.keyspace.apply(entry, &mut out)).unwrap() {
                 Applied::Missed => self.misses += 1,
                 applied => return (applied, out),
@@ -81,7 +81,7 @@ impl Replica {
 
     pub fn read(&mut self, args: Args<'_>, at: ReadAt) -> (Read, Vec<u8>) {
         let mut out = Vec::new();
-        if !self.fetch(|keyspace| keyspace.needs_of_read(args, at.selection)) {
+        if !self.fetch(|keyspace| keyspace.disk_mut().needs_of_read(args, at.selection)) {
             match without_blocking(|| self.keyspace.read(args, at, &mut out)) {
                 Read::Missed => self.misses += 1,
                 read => return (read, out),
@@ -98,11 +98,11 @@ impl Replica {
             (Habit::Eager, _) => self.cool(),
             (_, 1..8) => self.begin_checkpoint(),
             (_, 8..14) => self.finish_checkpoint(),
-            (_, 14..16) => self.running.take().into_iter().for_each(|_| self.keyspace.abort_checkpoint()),
+            (_, 14..16) => self.running.take().into_iter().for_each(|_| self.keyspace.disk_mut().abort_checkpoint()),
             (_, 16..20) => self.drop_all(),
             (_, 20..26) => {
-                let addresses = self.keyspace.least_used(4, self.keyspace.log_time(), &mut self.random);
-                without_blocking(|| self.keyspace.drop_records(addresses));
+                let addresses = self.keyspace.disk().least_used(4, self.keyspace.log_time(), &mut self.random);
+                without_blocking(|| self.keyspace.disk_mut().drop_records(addresses));
             }
             _ => {}
         }
@@ -111,7 +111,7 @@ impl Replica {
 
     pub fn begin_checkpoint(&mut self) {
         if self.running.is_none() {
-            self.running = without_blocking(|| self.keyspace.begin_checkpoint());
+            self.running = without_blocking(|| self.keyspace.disk_mut().begin_checkpoint());
         }
     }
 
@@ -121,7 +121,7 @@ impl Replica {
         let commit = without_blocking(|| checkpoint.prepare(OF_NODE.to_vec()));
         self.disk.commit(&commit, PART_BYTES).unwrap();
         self.compact();
-        without_blocking(|| self.keyspace.finish_checkpoint(&commit, self.disk.view()));
+        without_blocking(|| self.keyspace.disk_mut().finish_checkpoint(&commit, self.disk.view()));
         self.generations = commit.generations();
     }
 
@@ -137,7 +137,7 @@ impl Replica {
     }
 
     pub fn drop_all(&mut self) {
-        without_blocking(|| self.keyspace.drop_records(self.keyspace.cached_addresses()));
+        without_blocking(|| self.keyspace.disk_mut().drop_all_records());
     }
 
     /// Makes every key cold that can be.

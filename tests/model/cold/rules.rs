@@ -29,8 +29,8 @@ fn cold(lines: &[&str]) -> Replica {
 }
 
 fn start_fetch(replica: &mut Replica) -> Fetch {
-    let needs = replica.keyspace.needs(&write(&request_of(&words("GET k"))));
-    replica.keyspace.start_fetch(needs.missing[0])
+    let needs = replica.keyspace.disk_mut().needs(&write(&request_of(&words("GET k"))));
+    replica.keyspace.disk_mut().start_fetch(needs.missing[0])
 }
 
 fn read_on(fork: &mut Keyspace, line: &str) -> Result<Vec<u8>, ReadError> {
@@ -58,7 +58,7 @@ fn d1_a_command_that_runs_without_its_key_panics() {
 fn d3_a_new_expiry_needs_the_value() {
     let mut replica = cold(&[&format!("SET k {}", large())]);
     assert_eq!(run(&mut replica, "EXPIRE k 100"), ":1");
-    assert!(replica.keyspace.cache_usage().resident_bytes > 5000);
+    assert!(replica.keyspace.disk().cache_usage().resident_bytes > 5000);
 }
 
 #[test]
@@ -79,10 +79,10 @@ fn d5_a_slow_fetch_does_not_bring_back_an_old_version() {
         let fetched = start_fetch(&mut replica).run();
         run(&mut replica, change);
         replica.cool();
-        replica.keyspace.install(fetched).unwrap();
+        replica.keyspace.disk_mut().install(fetched).unwrap();
         assert_eq!(run(&mut replica, "GET k"), expected);
         replica.drop_all();
-        assert_eq!(replica.keyspace.cached_addresses(), [], "the pin has ended");
+        assert_eq!(replica.keyspace.disk().cached_addresses(), [], "the pin has ended");
     }
 }
 
@@ -93,7 +93,7 @@ fn d6_a_slow_fetch_does_not_revive_a_flushed_key() {
     run(&mut replica, "FLUSHALL");
     run(&mut replica, "SET {k}other 2");
     replica.cool();
-    replica.keyspace.install(fetched).unwrap();
+    replica.keyspace.disk_mut().install(fetched).unwrap();
     assert_eq!(run(&mut replica, "GET k"), "$-1");
 }
 
@@ -105,7 +105,7 @@ fn a_flush_that_may_be_rolled_back_runs_where_it_can_read_cold_keys() {
     transaction::put(&mut body, std::iter::empty(), &request_of(&words("FLUSHDB")));
     let entry =
         Entry::Exec { time, seed: 0, resp3: false, identity: None, seen: 0, selection: AT.selection, body: &body };
-    assert!(replica.keyspace.needs(&entry).blocks);
+    assert!(replica.keyspace.disk_mut().needs(&entry).blocks);
 }
 
 #[test]
@@ -137,13 +137,13 @@ fn d12_a_fork_reads_through_the_view_that_it_was_made_with() {
 #[test]
 fn a_pinned_address_stays_until_its_last_pin_ends() {
     let mut replica = cold(&["SET k 1"]);
-    let address = replica.keyspace.needs(&write(&request_of(&words("GET k")))).used[0];
-    (0..2).for_each(|_| replica.keyspace.pin(address));
+    let address = replica.keyspace.disk_mut().needs(&write(&request_of(&words("GET k")))).used[0];
+    (0..2).for_each(|_| replica.keyspace.disk_mut().pin(address));
     run(&mut replica, "GET k");
     for cached in [1, 1, 0] {
         replica.drop_all();
-        assert_eq!(replica.keyspace.cached_addresses().len(), cached);
-        replica.keyspace.unpin(address);
+        assert_eq!(replica.keyspace.disk().cached_addresses().len(), cached);
+        replica.keyspace.disk_mut().unpin(address);
     }
 }
 
@@ -164,7 +164,7 @@ fn opening_reads_no_records() {
     let replica = cold(&[&format!("MSET{keys}")]);
     READS.set(0);
     let keyspace = Keyspace::open(replica.disk.view()).unwrap().keyspace;
-    assert_eq!((READS.get(), keyspace.usage().keys, keyspace.cache_usage().resident_bytes), (2, 1001, 0));
+    assert_eq!((READS.get(), keyspace.usage().keys, keyspace.disk().cache_usage().resident_bytes), (2, 1001, 0));
 }
 
 #[test]
@@ -181,9 +181,9 @@ fn a_failed_read_is_an_error_everywhere_and_changes_nothing() {
     let before = snapshot(&replica.keyspace);
     IS_BROKEN.set(true);
     let fetched = start_fetch(&mut replica).run();
-    assert!(replica.keyspace.install(fetched).is_err());
+    assert!(replica.keyspace.disk_mut().install(fetched).is_err());
     assert!(read_on(&mut replica.keyspace.fork(), "KEYS *").is_err());
-    assert!(replica.keyspace.find_due(LogTime(100), 10).is_err());
+    assert!(replica.keyspace.disk().find_due(LogTime(100), 10).is_err());
     let script = request_of(&eval("return redis.pcall('GET', 'k')", &["{k}other"]));
     let applied = replica.keyspace.fork().apply_blocking(&write(&script), &mut Vec::new());
     assert!(matches!(applied, Err(BlockingError::Read(_))));
@@ -228,7 +228,7 @@ fn a_script_that_uses_too_many_large_values_is_stopped_on_every_replica() {
             let out = String::from_utf8(replica.apply(&write(&request)).1).unwrap();
             assert!(out.starts_with(reply), "{source}: {out}");
         }
-        assert!(cold.keyspace.cache_usage().resident_bytes < 1_500_000);
+        assert!(cold.keyspace.disk().cache_usage().resident_bytes < 1_500_000);
         assert_eq!((cold.keyspace.usage().keys, snapshot(&cold.keyspace)), (41, snapshot(&warm.keyspace)));
     }
 }
@@ -248,17 +248,17 @@ fn memcached_replaces_and_deletes_without_reading_the_old_value() {
 fn a_huge_value_is_read_only_once_its_size_is_known() {
     let mut replica = cold(&[&format!("SET k {}", "x".repeat(200_000))]);
     for is_known in [false, true] {
-        assert!(replica.keyspace.cache_usage().resident_bytes < 5000);
+        assert!(replica.keyspace.disk().cache_usage().resident_bytes < 5000);
         let fetch = start_fetch(&mut replica);
         assert_eq!(fetch.known_bytes() > 200_000, is_known);
-        replica.keyspace.install(fetch.run()).unwrap();
+        replica.keyspace.disk_mut().install(fetch.run()).unwrap();
     }
-    assert!(replica.keyspace.cache_usage().resident_bytes > 200_000);
+    assert!(replica.keyspace.disk().cache_usage().resident_bytes > 200_000);
 }
 
 #[test]
 fn sort_keeps_none_of_the_keys_of_its_patterns() {
     let mut replica = cold(&["RPUSH k 1 2", &format!("SET {{k}}1 {}", large()), "SET {k}2 small"]);
     assert_eq!(run(&mut replica, "SORT k DESC LIMIT 0 1 GET {k}*"), "*1 $5 small");
-    assert!(replica.keyspace.cache_usage().resident_bytes < 5000);
+    assert!(replica.keyspace.disk().cache_usage().resident_bytes < 5000);
 }

@@ -203,7 +203,7 @@ impl Twins {
         self.apply(&Entry::Tick { time });
         loop {
             let mut addresses = Vec::new();
-            let due = self.replicas[leader].keyspace.fork().find_due(time, 100).unwrap();
+            let due = self.replicas[leader].keyspace.fork().disk().find_due(time, 100).unwrap();
             due.addresses.iter().for_each(|address| address.encode(&mut addresses));
             if addresses.is_empty() {
                 break;
@@ -211,9 +211,9 @@ impl Twins {
             self.apply(&Entry::Expire { time, addresses: &addresses });
         }
         for Replica { keyspace, habit, .. } in &mut self.replicas {
-            let due = keyspace.fork().find_due(time, 100).unwrap();
+            let due = keyspace.fork().disk().find_due(time, 100).unwrap();
             assert_eq!(due.addresses, [], "{habit:?}");
-            keyspace.refresh_timers(due);
+            keyspace.disk_mut().refresh_timers(due);
             assert!(keyspace.next_expiry().is_none_or(|at| at > time), "{habit:?} keeps a timer that has passed");
         }
     }

@@ -209,7 +209,7 @@ fn backup_objects() {
 
 #[test]
 fn stored_records() {
-    let commit = filled_keyspace().begin_checkpoint().unwrap().prepare(Vec::new());
+    let commit = filled_keyspace().disk_mut().begin_checkpoint().unwrap().prepare(Vec::new());
     let values = Vec::from_iter(commit.changes(1 << 20).filter_map(|change| change.unwrap().1));
     assert!(values.iter().filter(|value| read_keys(&[0; 16], value).is_ok_and(|keys| !keys.is_empty())).count() >= 7);
     fuzz("stored", targets::stored, &values);

@@ -156,7 +156,7 @@ impl Keyspace {
         let step = &TxnStep::Finish { lock, work }.encoded();
         let entry = Entry::CrossShard { time: self.log_time(), step };
         self.with_reader(|it| {
-            if it.fetch_all(|it| it.needs(&entry)) {
+            if it.fetch_all(|it| it.disk_mut().needs(&entry)) {
                 let ended = it.with_context(|apply, _| apply.apply_cross_shard(step, &mut Vec::new()));
                 ended.expect("a step that was just encoded is understood");
             }

@@ -3,7 +3,7 @@
 //! Call these methods on a fork, on a thread that may block. The fork reads through the view that it was made with (D12). After an error,
 //! its state and the output are incomplete, and must be discarded.
 
-use super::{Need, Needs};
+use super::{DiskView, Need, Needs};
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::{HashPosition, Record};
 use crate::keyspace::{Applied, Entry, EntryError, Export, ExportReader, Keyspace, Next, Piece, Read, ReadAt, Victim};
@@ -20,44 +20,25 @@ pub enum BlockingError {
     Read(#[from] ReadError),
 }
 
-impl Keyspace {
-    /// Like [`Self::apply`], but fetches whatever the entry needs, and never returns [`Applied::Missed`]. Blocks.
-    pub fn apply_blocking(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, BlockingError> {
-        self.garbage.set_immediate(true);
-        let applied = self.with_reader(|it| it.fetch_all(|it| it.needs(entry)).then(|| it.apply(entry, out)));
-        self.garbage.set_immediate(false);
-        Ok(applied?.expect("a fetch fails only with an error")?)
-    }
-
-    /// Like [`Self::read`], but fetches whatever the read needs, and never returns [`Read::Missed`]. Blocks.
-    pub fn read_blocking(&mut self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Result<Read, ReadError> {
-        self.with_reader(|it| {
-            let is_ready = it.fetch_all(|it| it.needs_of_read(args, at.selection));
-            match if is_ready { it.read(args, at, out) } else { Read::Missed } {
-                Read::Missed if is_ready => it.read_call_fetching(args, at, out),
-                read => read,
-            }
-        })
-    }
-
-    /// Like [`Self::read_covering`], including cold keys. Blocks.
-    pub fn read_covering_blocking(
-        &mut self,
-        wanted: &SlotRuns,
-        args: Args<'_>,
-        at: ReadAt,
-        out: &mut Vec<u8>,
-    ) -> Result<Read, ReadError> {
-        self.with_reader(|it| it.read_covering(wanted, args, at, out))
-    }
-
-    /// Whether [`Self::read_export`] would come across a cold key.
+impl DiskView<&Keyspace> {
+    /// Whether [`Keyspace::read_export`] would come across a cold key.
     pub fn export_has_cold_keys(&self, export: &Export) -> bool {
-        let data =
-            export.slots.iter().filter_map(|it| self.slot(it.slot).or_else(|| self.moves.data_in_transit(it.slot)));
-        self.view().is_some() && data.flat_map(|data| data.tables()).any(|(_, table)| !table.has_all_values())
+        let data = export
+            .slots
+            .iter()
+            .filter_map(|it| self.keyspace.slot(it.slot).or_else(|| self.keyspace.moves.data_in_transit(it.slot)));
+        self.keyspace.view().is_some() && data.flat_map(|data| data.tables()).any(|(_, table)| !table.has_all_values())
     }
 
+    /// A copy for [`Self::choose_victims_blocking`].
+    pub fn fork_for_victims(&self) -> Keyspace {
+        let mut fork = Keyspace { store: self.keyspace.store.fork(), ..Keyspace::new(self.keyspace.seed()) };
+        fork.track_reads_for(self.keyspace);
+        fork
+    }
+}
+
+impl DiskView<&mut Keyspace> {
     /// The next pieces of an export, including cold keys, each with the reader after it. They total about `bytes`. Blocks.
     pub fn read_export_blocking(
         &mut self,
@@ -65,7 +46,7 @@ impl Keyspace {
         mut reader: ExportReader,
         (piece_bytes, bytes): (usize, usize),
     ) -> Result<Vec<(Piece, ExportReader)>, ReadError> {
-        self.with_reader(|it| {
+        self.keyspace.with_reader(|it| {
             let (mut pieces, mut left, mut fetched, disk) = (Vec::new(), bytes, None, it.reader().clone());
             loop {
                 // A value that spans pieces is fetched once, and read to its end.
@@ -88,21 +69,47 @@ impl Keyspace {
         })
     }
 
-    /// A copy for [`Self::choose_victims_blocking`].
-    pub fn fork_for_victims(&self) -> Self {
-        let mut fork = Self { store: self.store.fork(), ..Self::new(self.seed()) };
-        fork.track_reads_for(self);
-        fork
-    }
-
-    /// Like [`Self::choose_victims`], including cold keys. Blocks.
+    /// Like [`Keyspace::choose_victims`], including cold keys. Blocks.
     pub fn choose_victims_blocking(
         &mut self,
         (bytes, keys_max): (u64, u64),
         clock: LogTime,
         random: &mut Random,
     ) -> Result<Vec<Victim>, ReadError> {
-        self.with_reader(|it| it.choose_victims(bytes, keys_max, clock, random))
+        self.keyspace.with_reader(|it| it.choose_victims(bytes, keys_max, clock, random))
+    }
+}
+
+impl Keyspace {
+    /// Like [`Self::apply`], but fetches whatever the entry needs, and never returns [`Applied::Missed`]. Blocks.
+    pub fn apply_blocking(&mut self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<Applied, BlockingError> {
+        self.garbage.set_immediate(true);
+        let applied =
+            self.with_reader(|it| it.fetch_all(|it| it.disk_mut().needs(entry)).then(|| it.apply(entry, out)));
+        self.garbage.set_immediate(false);
+        Ok(applied?.expect("a fetch fails only with an error")?)
+    }
+
+    /// Like [`Self::read`], but fetches whatever the read needs, and never returns [`Read::Missed`]. Blocks.
+    pub fn read_blocking(&mut self, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Result<Read, ReadError> {
+        self.with_reader(|it| {
+            let is_ready = it.fetch_all(|it| it.disk_mut().needs_of_read(args, at.selection));
+            match if is_ready { it.read(args, at, out) } else { Read::Missed } {
+                Read::Missed if is_ready => it.read_call_fetching(args, at, out),
+                read => read,
+            }
+        })
+    }
+
+    /// Like [`Self::read_covering`], including cold keys. Blocks.
+    pub fn read_covering_blocking(
+        &mut self,
+        wanted: &SlotRuns,
+        args: Args<'_>,
+        at: ReadAt,
+        out: &mut Vec<u8>,
+    ) -> Result<Read, ReadError> {
+        self.with_reader(|it| it.read_covering(wanted, args, at, out))
     }
 
     /// Allows `run` to block, and fails if any of its reads did.

@@ -1,15 +1,16 @@
 //! Checkpoints: the changes of a frozen state as one sorted commit, and opening the state that such commits have built.
 //!
-//! 1. [`Keyspace::begin_checkpoint`] freezes the state between two log entries.
+//! 1. [`DiskView::begin_checkpoint`] freezes the state between two log entries.
 //! 2. [`Checkpoint::prepare`] picks the dirty records and serializes the root, on another thread.
 //! 3. The store commits [`Commit::changes`] atomically.
-//! 4. [`Keyspace::finish_checkpoint`] switches to the new view, or [`Keyspace::abort_checkpoint`] keeps everything dirty.
+//! 4. [`DiskView::finish_checkpoint`] switches to the new view, or [`DiskView::abort_checkpoint`] keeps everything dirty.
 //!
 //! No write may be on a fork during steps 1 and 4, since adopting the fork would undo them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::DiskView;
 use crate::keyspace::store::address::TableId;
 use crate::keyspace::store::cold::layout::{self, Parts, ROOT, Section, StoredKey, damaged};
 use crate::keyspace::store::cold::reader::{read_address, read_stored_keys, walk_index};
@@ -91,51 +92,65 @@ pub struct Opened {
     pub generations: Generations,
 }
 
-impl Keyspace {
+impl DiskView<&mut Keyspace> {
     /// Returns `None` if the shard is not tiered, or if a checkpoint is running.
     pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
-        if !self.is_tiered() || std::mem::replace(&mut self.tiering.is_checkpointing, true) {
+        if !self.keyspace.is_tiered() || std::mem::replace(&mut self.keyspace.tiering.is_checkpointing, true) {
             return None;
         }
-        self.tiering.checkpoint += 1;
-        let generation = self.tiering.checkpoint;
+        self.keyspace.tiering.checkpoint += 1;
+        let generation = self.keyspace.tiering.checkpoint;
         self.change_tables(Table::has_changes, |table, slot, database| {
             table.begin_checkpoint(TableId { slot, database, generation });
         });
-        Some(Checkpoint { number: generation, frozen: self.freeze(), view: self.view().cloned() })
+        Some(Checkpoint { number: generation, frozen: self.keyspace.freeze(), view: self.keyspace.view().cloned() })
     }
 
-    /// Call this once `commit` is durable. `view` is the store after it. The old view becomes [garbage](Self::take_garbage).
+    /// Call this once `commit` is durable. `view` is the store after it. The old view becomes [garbage](Keyspace::take_garbage).
     pub fn finish_checkpoint(&mut self, commit: &Commit, view: Arc<dyn View>) {
         assert!(
-            self.tiering.is_checkpointing && self.tiering.checkpoint == commit.number,
+            self.keyspace.tiering.is_checkpointing && self.keyspace.tiering.checkpoint == commit.number,
             "not the running checkpoint"
         );
-        self.tiering.is_checkpointing = false;
+        self.keyspace.tiering.is_checkpointing = false;
         self.change_tables(Table::is_being_written, |table, _, _| {
             table.finish_checkpoint(table.id().and_then(|id| commit.digests.get(&id).copied()).unwrap_or(0));
         });
-        let old = self.store.replace_view(Some(view));
-        self.garbage.add(old);
+        let old = self.keyspace.store.replace_view(Some(view));
+        self.keyspace.garbage.add(old);
     }
 
     /// Call this if the running checkpoint has left the store unchanged. The next one writes its changes too.
     pub fn abort_checkpoint(&mut self) {
-        self.tiering.is_checkpointing = false;
+        self.keyspace.tiering.is_checkpointing = false;
         self.change_tables(Table::is_being_written, |table, _, _| table.abort_checkpoint());
     }
 
     fn change_tables(&mut self, is_wanted: fn(&Table) -> bool, change: impl Fn(&mut Table, Slot, Database)) {
         let mut wanted = Vec::new();
-        for (slot, data) in self.held_data() {
+        for (slot, data) in self.keyspace.held_data() {
             wanted
                 .extend(data.all_tables().filter(|(_, table)| is_wanted(table)).map(|(database, _)| (slot, database)));
         }
         for (slot, database) in wanted {
-            self.change_table(slot, database, |table| change(table, slot, database));
+            self.keyspace.change_table(slot, database, |table| change(table, slot, database));
         }
     }
 
+    fn preload(&mut self, view: &dyn View, id: TableId) -> Result<(), ReadError> {
+        walk_index(view, id.key(Section::Preloaded, HashPosition(0)), &id.end_of(Section::Preloaded), |key| {
+            let position = layout::position_in(key);
+            let mut records = read_address(view, id, position, Depth::Head)?;
+            if records.iter().any(|record| record.value.is_head() && record.stays_resident(id.database)) {
+                records = read_address(view, id, position, Depth::Value)?;
+            }
+            self.keyspace.change_table(id.slot, id.database, |table| table.install(position, records));
+            Ok(true)
+        })
+    }
+}
+
+impl Keyspace {
     /// Loads the state of the last checkpoint. Only queues, the script registry and the heads of big keys are resident. Blocks.
     pub fn open(view: Arc<dyn View>) -> Result<Opened, ReadError> {
         let root = view.get(ROOT)?;
@@ -147,7 +162,7 @@ impl Keyspace {
         let (mut keyspace, mut summaries) = loader.finish_root()?;
         summaries.sort_unstable_by_key(|summary| summary.id);
         for summary in summaries.iter().filter(|summary| summary.has_preloaded) {
-            keyspace.preload(&*view, summary.id)?;
+            keyspace.disk_mut().preload(&*view, summary.id)?;
         }
         keyspace.tiering.checkpoint = parts.checkpoint;
         keyspace.store.replace_view(Some(view));
@@ -157,18 +172,6 @@ impl Keyspace {
             keyspace,
             of_node: of_node.to_vec(),
             generations: Generations { checkpoint: parts.checkpoint, tables, data_bytes },
-        })
-    }
-
-    fn preload(&mut self, view: &dyn View, id: TableId) -> Result<(), ReadError> {
-        walk_index(view, id.key(Section::Preloaded, HashPosition(0)), &id.end_of(Section::Preloaded), |key| {
-            let position = layout::position_in(key);
-            let mut records = read_address(view, id, position, Depth::Head)?;
-            if records.iter().any(|record| record.value.is_head() && record.stays_resident(id.database)) {
-                records = read_address(view, id, position, Depth::Value)?;
-            }
-            self.change_table(id.slot, id.database, |table| table.install(position, records));
-            Ok(true)
         })
     }
 }

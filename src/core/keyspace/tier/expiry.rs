@@ -1,6 +1,7 @@
 //! Expiry in a tiered shard. A sweep removes a slot's earliest keys, which only a complete table knows. So the leader looks for expired
 //! keys in the resident and the stored index, and logs their addresses.
 
+use super::DiskView;
 use crate::keyspace::store::address::{ADDRESS_BYTES, Address, TableId};
 use crate::keyspace::store::cold::ReadError;
 use crate::keyspace::store::cold::layout::{self, Section};
@@ -26,22 +27,22 @@ pub struct DueKeys {
     bounds: Vec<(TableId, ExpireAt, Option<ExpireAt>)>,
 }
 
-impl Keyspace {
+impl DiskView<&Keyspace> {
     /// A copy for [`Self::find_due`].
-    pub fn fork_for_due(&self, clock: LogTime, most: usize) -> Self {
-        self.fork_of(self.due_slots(clock).filter(|slot| !self.is_locked(*slot)).take(most))
+    pub fn fork_for_due(&self, clock: LogTime, most: usize) -> Keyspace {
+        self.keyspace.fork_of(self.keyspace.due_slots(clock).filter(|slot| !self.keyspace.is_locked(*slot)).take(most))
     }
 
     /// Finds at most `most` addresses with keys or fields that are expired at `clock`. Blocks, so call it on a fork.
     pub fn find_due(&self, clock: LogTime, most: usize) -> Result<DueKeys, ReadError> {
         let found = self.search_due(clock, most);
-        found.inspect_err(|error| self.view().into_iter().for_each(|view| view.report(error)))
+        found.inspect_err(|error| self.keyspace.view().into_iter().for_each(|view| view.report(error)))
     }
 
     fn search_due(&self, clock: LogTime, most: usize) -> Result<DueKeys, ReadError> {
-        let mut due = DueKeys { view: self.view().cloned(), ..DueKeys::default() };
-        for slot in self.due_slots(clock).filter(|slot| !self.is_locked(*slot)) {
-            let Some(data) = self.slot(slot) else { continue };
+        let mut due = DueKeys { view: self.keyspace.view().cloned(), ..DueKeys::default() };
+        for slot in self.keyspace.due_slots(clock).filter(|slot| !self.keyspace.is_locked(*slot)) {
+            let Some(data) = self.keyspace.slot(slot) else { continue };
             for (database, table) in data.tables() {
                 let (now_ms, left) = (data.expired_until_ms(database, clock), most - due.addresses.len());
                 let resident = table.expiries().iter().take_while(|(at, _)| at.get() <= now_ms).take(left);
@@ -54,20 +55,22 @@ impl Keyspace {
         }
         Ok(due)
     }
+}
 
+impl DiskView<&mut Keyspace> {
     /// Moves the timers of the searched tables past the cold keys that are gone. Every replica has to do this when a timer has passed.
     pub fn refresh_timers(&mut self, due: DueKeys) {
         // A bound holds only for its view, and only if no key with an earlier due time was dropped meanwhile.
         let is_same_view =
-            self.view().zip(due.view.as_ref()).is_some_and(|(one, other)| std::sync::Arc::ptr_eq(one, other));
+            self.keyspace.view().zip(due.view.as_ref()).is_some_and(|(one, other)| std::sync::Arc::ptr_eq(one, other));
         for (id, before, after) in due.bounds.into_iter().filter(|_| is_same_view) {
-            self.change_table(id.slot, id.database, |table| {
+            self.keyspace.change_table(id.slot, id.database, |table| {
                 if table.id() == Some(id) && table.cold_due() == Some(before) {
                     table.set_cold_due(after);
                 }
             });
         }
-        self.garbage.add(due.view);
+        self.keyspace.garbage.add(due.view);
     }
 }
 

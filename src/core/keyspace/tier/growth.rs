@@ -1,5 +1,6 @@
 //! Decides whether a write would grow a value that has reached its size limit, by trying it on a copy of its slots.
 
+use super::DiskView;
 use crate::keyspace::commands::streams::approximation_position;
 use crate::keyspace::commands::{bloom, json};
 use crate::keyspace::poison::command_names;
@@ -17,7 +18,7 @@ const HEADROOM_ONE_IN: u64 = 8;
 /// Beyond that, a counter may still gain digits.
 const DIGITS_MAX: u64 = 32;
 
-impl Keyspace {
+impl DiskView<&Keyspace> {
     /// A write that is too slow to try counts as growth. Scripts are not judged. The request's keys must be in memory.
     ///
     /// Returns `None` if the write panics. It must then be rejected, since it would stop the shard.
@@ -49,14 +50,15 @@ impl Keyspace {
         }
         slots.sort_unstable();
         slots.dedup();
-        let mut trial = self.fork_of(slots.into_iter());
+        let mut trial = self.keyspace.fork_of(slots.into_iter());
         body.any_selected(selection, &mut Vec::new(), |args, selection| {
             trial
+                .disk()
                 .lengthens_full_string(args, selection.database, limit_bytes)
-                .or_else(|| trial.grows_full_module_value(args, selection.database, limit_bytes))
-                .unwrap_or_else(|| !trial.try_write(args, selection))
+                .or_else(|| trial.disk().grows_full_module_value(args, selection.database, limit_bytes))
+                .unwrap_or_else(|| !trial.disk_mut().try_write(args, selection))
         }) || full.iter().any(|(database, key)| {
-            let [(elements, bytes), after] = [self, &trial].map(|it| it.size_at(*database, key));
+            let [(elements, bytes), after] = [self.keyspace, &trial].map(|it| it.disk().size_at(*database, key));
             let bytes_max = (limit_bytes + limit_bytes / HEADROOM_ONE_IN).max(bytes + digits_max);
             after.0 > elements && after.1 >= limit_bytes || after.1 > bytes_max
         })
@@ -64,7 +66,7 @@ impl Keyspace {
 
     /// The elements and the bytes of a key.
     fn size_at(&self, database: Database, key: &[u8]) -> (usize, u64) {
-        let Some(record) = self.resident(FullKey::new(database, key)) else { return (0, 0) };
+        let Some(record) = self.keyspace.resident(FullKey::new(database, key)) else { return (0, 0) };
         let elements = match &record.value {
             Value::String(text) => text.len(),
             Value::List(list) => list.len(),
@@ -81,7 +83,7 @@ impl Keyspace {
 
     /// Judges an edit of a full string by its arguments, since a trial would copy the string. `None` for other commands.
     fn lengthens_full_string(&self, args: Args<'_>, database: Database, limit_bytes: u64) -> Option<bool> {
-        let record = (args.len() > 2).then(|| self.resident(FullKey::new(database, args.get(1))))??;
+        let record = (args.len() > 2).then(|| self.keyspace.resident(FullKey::new(database, args.get(1))))??;
         let Value::String(text) = &record.value else { return None };
         let length = text.len() as u64;
         edit_end(args, length).filter(|_| record.bytes() >= limit_bytes).map(|end| end > length)
@@ -90,7 +92,8 @@ impl Keyspace {
     /// Judges a write to a full document or filter by its arguments, since a trial would be too slow. `None` if they do not settle it.
     fn grows_full_module_value(&self, args: Args<'_>, database: Database, limit_bytes: u64) -> Option<bool> {
         let spec = resolve(args).ok().filter(|spec| spec.is_of_modules() && spec.is_write() && spec.key_step() == 1)?;
-        let record = self.resident(FullKey::new(database, args.get(1))).filter(|it| it.bytes() >= limit_bytes)?;
+        let record =
+            self.keyspace.resident(FullKey::new(database, args.get(1))).filter(|it| it.bytes() >= limit_bytes)?;
         match (&record.value, spec.group) {
             (Value::Bloom(filter), CommandGroup::Bloom) => Some(bloom::reach(spec, args, Some(filter)).is_some()),
             (Value::Json(document), CommandGroup::Json) => {
@@ -101,7 +104,9 @@ impl Keyspace {
             _ => None,
         }
     }
+}
 
+impl DiskView<&mut Keyspace> {
     /// Returns `false` if the command cannot be tried.
     fn try_write(&mut self, args: Args<'_>, selection: Selection) -> bool {
         let Some(spec) = resolve(args).ok().filter(|it| it.is_write() && it.route != Route::Script) else {
@@ -115,12 +120,12 @@ impl Keyspace {
                 words.drain(at + 2..at + 4);
             }
         }
-        let (request, time, resp3, seed) = (&request_of(&words), self.log_time(), false, 0);
+        let (request, time, resp3, seed) = (&request_of(&words), self.keyspace.log_time(), false, 0);
         let entry = Entry::Write { time, seed, resp3, identity: None, seen: u64::MAX, selection, request };
         let operation = Operation::Command { selection, resp3, seed, request };
         self.needs(&entry).is_ready()
-            && self.estimate_operation(operation, SLOW_STEPS, &mut Vec::new()) < SLOW_STEPS
-            && self.apply(&entry, &mut Vec::new()).is_ok()
+            && self.keyspace.estimate_operation(operation, SLOW_STEPS, &mut Vec::new()) < SLOW_STEPS
+            && self.keyspace.apply(&entry, &mut Vec::new()).is_ok()
     }
 }
 
@@ -165,7 +170,7 @@ mod tests {
             (&add(20_001), true),
         ] {
             let request = request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
-            let judged = keyspace.grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 1 << 20);
+            let judged = keyspace.disk().grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 1 << 20);
             assert_eq!(judged, Some(grows), "{line:.30}");
         }
     }
@@ -182,7 +187,7 @@ mod tests {
         apply(&mut keyspace, 1000, "SETRANGE t 999 x");
         let grows = |line: &str| {
             let request = request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
-            keyspace.grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 500)
+            keyspace.disk().grows_full_value(RequestBody::Command(&request), Selection::DEFAULT, 500)
         };
         let allowed = "HSET h element-01 x;HINCRBY h element-01 1;BLMOVE l other LEFT RIGHT 0;RPOPLPUSH l l;LSET l 0 x;\
             XADD s MAXLEN 50 * f v;XADD s MAXLEN ~ 50 LIMIT 200 * f v;XADD s NOMKSTREAM KEEPREF MAXLEN ~ 50 * f v;\

@@ -1,6 +1,6 @@
 //! Keys on disk (docs/internals/disk.md): what a replica with more data than memory stores, fetches and drops.
 //!
-//! Commands run only on records in memory. [`Keyspace::needs`](super::Keyspace::needs) lists what a request lacks, and the node fetches
+//! Commands run only on records in memory. [`DiskView::needs`] lists what a request lacks, and the node fetches
 //! that first. Residency is local to a replica: no reply, price or replicated state depends on it (D3).
 //!
 //! `store::cold` defines what is stored, and reads it. Here, `needs` finds what to fetch, `cache`
@@ -35,6 +35,7 @@
 mod blocking;
 mod cache;
 mod checkpoint;
+mod disk_view;
 mod expiry;
 mod growth;
 pub(super) mod ingest;
@@ -45,6 +46,7 @@ mod working_set;
 pub use blocking::BlockingError;
 pub use cache::{Fetch, Fetched, Tiering};
 pub use checkpoint::{Change, Checkpoint, Commit, Generations, Opened};
+pub use disk_view::DiskView;
 pub use expiry::DueKeys;
 pub use needs::{Need, Needs};
 pub use working_set::WorkingSet;

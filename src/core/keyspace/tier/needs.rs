@@ -8,6 +8,7 @@
 //! for the size of its values. A script that uses an undeclared cold key is undone, and runs once more on a fork that
 //! blocks on the disk.
 
+use super::DiskView;
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
 use crate::keyspace::entry::Victim;
 use crate::keyspace::store::address::Address;
@@ -286,27 +287,71 @@ fn depth_of(spec: &CommandSpec, args: Args<'_>) -> Depth {
     }
 }
 
-impl Keyspace {
+impl DiskView<&Keyspace> {
     /// Whether an entry may need anything.
     #[inline]
     pub fn may_lack(&self) -> bool {
-        self.view().is_some() && (self.has_cold_keys() || self.imports().next().is_some())
+        self.keyspace.view().is_some() && (self.keyspace.has_cold_keys() || self.keyspace.imports().next().is_some())
     }
 
+    /// Whether a read has to go to [`Keyspace::read_blocking`], or else must not be executed at all.
+    #[inline]
+    pub fn is_cold_read(&self, args: Args<'_>, selection: Selection) -> bool {
+        self.keyspace.has_cold_keys() && self.lacks_for(args, selection)
+    }
+
+    #[inline(never)]
+    fn lacks_for(&self, args: Args<'_>, selection: Selection) -> bool {
+        let mut needs = Needs::default();
+        needs.add_command(self.keyspace, args, selection, Depth::Head);
+        !needs.is_ready()
+    }
+
+    /// Reduces all needs to heads, if any of their addresses is unknown.
+    pub fn ask_for_heads_first(&self, missing: &mut [Need]) {
+        let is_unknown =
+            |need: &Need| self.keyspace.table_at(need.address).is_some_and(|table| !table.knows(need.address.position));
+        if missing.iter().any(is_unknown) {
+            missing.iter_mut().for_each(|need| need.depth = Depth::Head);
+        }
+    }
+
+    /// The first slot of a read that is not served here, if any.
+    pub fn foreign_slot_of(&self, args: Args<'_>, selection: Selection) -> Option<Slot> {
+        self.keyspace.foreign_slot(resolve(args).ok()?, args, selection, u64::MAX)
+    }
+
+    /// The addresses of all keys that blocked clients name, including destinations.
+    pub(super) fn awaited_addresses(&self) -> Vec<Address> {
+        let (mut addresses, mut spans) = (Vec::new(), Vec::new());
+        for waiter in self.keyspace.blocking.waiters_after(None) {
+            if parse_array(&waiter.request, &mut spans).is_ok() {
+                let args = Args::new(&waiter.request, &spans);
+                let keys = resolve(args).into_iter().flat_map(|spec| spec.key_positions(args));
+                addresses.extend(keys.map(|at| self.keyspace.address_of(FullKey::new(waiter.database, args.get(at)))));
+            }
+        }
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses
+    }
+}
+
+impl DiskView<&mut Keyspace> {
     /// What an entry needs. Call it before each entry, in the state to which the entry is applied. Never blocks.
     #[inline]
     pub fn needs(&mut self, entry: &Entry<'_>) -> Needs {
-        if self.may_lack() { self.needs_of_entry(entry) } else { Needs::default() }
+        if self.keyspace.disk().may_lack() { self.needs_of_entry(entry) } else { Needs::default() }
     }
 
     /// What a later entry would need now. Never blocks.
     pub fn needs_ahead(&mut self, entry: &Entry<'_>) -> Needs {
-        self.gather(|needs, it| needs.add_entry(it, entry))
+        self.keyspace.gather(|needs, it| needs.add_entry(it, entry))
     }
 
     /// What the operations of a cross-shard transaction need. Never blocks.
     pub fn needs_of_operations(&mut self, operations: &[u8]) -> Needs {
-        self.gather(|needs, it| {
+        self.keyspace.gather(|needs, it| {
             let mut rest = operations;
             loop {
                 let directive = take_if_present::<Directive<'_>>(&mut rest);
@@ -320,51 +365,26 @@ impl Keyspace {
 
     /// What a read needs. Never blocks.
     pub fn needs_of_read(&mut self, args: Args<'_>, selection: Selection) -> Needs {
-        self.gather(|needs, it| needs.add_command(it, args, selection, Depth::Head))
-    }
-
-    /// Whether a read has to go to [`Self::read_blocking`], or else must not be executed at all.
-    #[inline]
-    pub fn is_cold_read(&self, args: Args<'_>, selection: Selection) -> bool {
-        self.has_cold_keys() && self.lacks_for(args, selection)
-    }
-
-    #[inline(never)]
-    fn lacks_for(&self, args: Args<'_>, selection: Selection) -> bool {
-        let mut needs = Needs::default();
-        needs.add_command(self, args, selection, Depth::Head);
-        !needs.is_ready()
-    }
-
-    /// Reduces all needs to heads, if any of their addresses is unknown.
-    pub fn ask_for_heads_first(&self, missing: &mut [Need]) {
-        let is_unknown =
-            |need: &Need| self.table_at(need.address).is_some_and(|table| !table.knows(need.address.position));
-        if missing.iter().any(is_unknown) {
-            missing.iter_mut().for_each(|need| need.depth = Depth::Head);
-        }
-    }
-
-    /// The first slot of a read that is not served here, if any.
-    pub fn foreign_slot_of(&self, args: Args<'_>, selection: Selection) -> Option<Slot> {
-        self.foreign_slot(resolve(args).ok()?, args, selection, u64::MAX)
+        self.keyspace.gather(|needs, it| needs.add_command(it, args, selection, Depth::Head))
     }
 
     fn needs_of_entry(&mut self, entry: &Entry<'_>) -> Needs {
         // Any entry may serve blocked clients. Their keys are never dropped, so they can be cold only after a start or a slot's arrival.
-        let has_new_waiters = self.tiering.waiters_fetched_at != Some(self.ownership());
-        let needs = self.gather(|needs, it| {
+        let has_new_waiters = self.keyspace.tiering.waiters_fetched_at != Some(self.keyspace.ownership());
+        let needs = self.keyspace.gather(|needs, it| {
             needs.add_entry(it, entry);
             if has_new_waiters {
-                it.awaited_addresses().into_iter().for_each(|address| needs.add(it, address, Depth::Value));
+                it.disk().awaited_addresses().into_iter().for_each(|address| needs.add(it, address, Depth::Value));
             }
         });
         if needs.missing.is_empty() {
-            self.tiering.waiters_fetched_at = Some(self.ownership());
+            self.keyspace.tiering.waiters_fetched_at = Some(self.keyspace.ownership());
         }
         needs
     }
+}
 
+impl Keyspace {
     /// Collects needs. Positions that the view's filters exclude become vacant, so that they stay absent until the request has run.
     pub(in crate::keyspace) fn gather(&mut self, add: impl Fn(&mut Needs, &Self)) -> Needs {
         let mut needs = Needs::default();
@@ -397,20 +417,5 @@ impl Keyspace {
         }
         needs.value_bytes += needs.database_bytes;
         needs
-    }
-
-    /// The addresses of all keys that blocked clients name, including destinations.
-    pub(super) fn awaited_addresses(&self) -> Vec<Address> {
-        let (mut addresses, mut spans) = (Vec::new(), Vec::new());
-        for waiter in self.blocking.waiters_after(None) {
-            if parse_array(&waiter.request, &mut spans).is_ok() {
-                let args = Args::new(&waiter.request, &spans);
-                let keys = resolve(args).into_iter().flat_map(|spec| spec.key_positions(args));
-                addresses.extend(keys.map(|at| self.address_of(FullKey::new(waiter.database, args.get(at)))));
-            }
-        }
-        addresses.sort_unstable();
-        addresses.dedup();
-        addresses
     }
 }

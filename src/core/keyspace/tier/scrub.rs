@@ -2,18 +2,21 @@
 //!
 //! This finds damage in data that nobody reads, and records that the store has lost or brought back although all checksums are right.
 
+use super::DiskView;
 use crate::keyspace::Keyspace;
 use crate::keyspace::store::cold::layout::{Section, damaged};
 use crate::keyspace::store::cold::{Depth, ReadError, Reader};
 use crate::keyspace::store::record::{HashPosition, record_digest};
 use crate::topology::Slot;
 
-impl Keyspace {
-    /// A copy of one slot, for [`Self::scrub`].
-    pub fn fork_for_scrub(&self, slot: Slot) -> Self {
-        self.fork_of(std::iter::once(slot))
+impl DiskView<&Keyspace> {
+    /// A copy of one slot, for [`Keyspace::scrub`].
+    pub fn fork_for_scrub(&self, slot: Slot) -> Keyspace {
+        self.keyspace.fork_of(std::iter::once(slot))
     }
+}
 
+impl Keyspace {
     /// Checks all stored tables. Blocks.
     pub fn scrub(self) -> Result<(), ReadError> {
         let tables = self.stored_tables().filter_map(|(id, table)| Some((id, table.without_clean_records()?)));

@@ -40,7 +40,7 @@ impl Head {
         (self.form as usize >> 4) < ValueType::ALL.len()
     }
 
-    /// Called where a command uses the value of a head, which is a bug in `Keyspace::needs`.
+    /// Called where a command uses the value of a head, which is a bug in `DiskView::needs`.
     #[cold]
     pub fn not_fetched() -> ! {
         panic!("a value was used before it was fetched");

@@ -457,7 +457,7 @@ impl Attempt {
 
     fn next_piece(&mut self, context: &SourceContext<'_>, actions: &mut Vec<MoveAction>) -> Option<Piece> {
         let reader = self.reader.as_mut()?;
-        if !context.keyspace.export_has_cold_keys(&self.export) {
+        if !context.keyspace.disk().export_has_cold_keys(&self.export) {
             return context.keyspace.read_export(self.export.number, reader, PIECE_BYTES);
         }
         let position = ExportPosition { export: self.export.clone(), shift_ms: self.shift_ms, reader: reader.clone() };

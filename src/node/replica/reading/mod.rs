@@ -334,8 +334,10 @@ impl ReadPath {
                 && cx.log.keyspace().zip(parse_read(&read.request, read.covers, cx.turn.spans)).is_some_and(
                     |(keyspace, (_, args))| {
                         // A script finds out only as it runs.
-                        let is_slow =
-                            || keyspace.is_cold_read(args, at.selection) || keyspace.is_slow_read(args, at, slow_steps);
+                        let is_slow = || {
+                            keyspace.disk().is_cold_read(args, at.selection)
+                                || keyspace.is_slow_read(args, at, slow_steps)
+                        };
                         is_read_call(&read.request) || contained(is_slow).unwrap_or(false)
                     },
                 )
@@ -664,8 +666,8 @@ fn execute(
     log.take_read_nothing();
     let start = out.len();
     let read = contained(|| match wanted {
-        _ if keyspace.is_cold_read(args, at.selection) => {
-            keyspace.foreign_slot_of(args, at.selection).map(Read::NotOwner)
+        _ if keyspace.disk().is_cold_read(args, at.selection) => {
+            keyspace.disk().foreign_slot_of(args, at.selection).map(Read::NotOwner)
         }
         None => keyspace.read_unless_slow(args, at, slow_steps, out),
         Some(wanted) if is_search(args) => Some(keyspace.search_unless_slow(&wanted, args, at, slow_steps, out)),

@@ -98,7 +98,7 @@ impl Story {
 
     fn drop_records(&mut self) {
         let keyspace = self.replica().log.keyspace_mut().unwrap();
-        keyspace.drop_records(keyspace.cached_addresses());
+        keyspace.disk_mut().drop_all_records();
         assert_eq!(self.stats().cache.cold_keys, 1);
     }
 
@@ -166,7 +166,7 @@ impl Story {
         story.ask_for_checkpoint();
         story.run_all();
         let keyspace = story.replica().log.keyspace_mut().unwrap();
-        keyspace.drop_records(keyspace.cached_addresses());
+        keyspace.disk_mut().drop_all_records();
         let memory = story.trio.engines[node].memory();
         memory.share_cgroup(Some(CgroupShare::new(64 << 20, 1)));
         memory.permits().gauge().record(memory.plan().unwrap().tight_bytes(), Anchor::default());
@@ -225,7 +225,7 @@ fn fetches_share_a_job_only_while_they_are_quick() {
     let jobs = [0, 0, 1, 1].map(|ms| {
         story.job_time = Duration::from_millis(ms);
         let keyspace = story.replica().log.keyspace_mut().unwrap();
-        keyspace.drop_records(keyspace.cached_addresses());
+        keyspace.disk_mut().drop_all_records();
         for (client, key) in (3..).zip(keys) {
             story.trio.ask(LEADER, &["GET", key], |head| head.client = client);
         }

@@ -184,10 +184,10 @@ impl SnapshotDir {
         keyspace: &mut Keyspace,
         store: &Arc<ReplicaStore>,
     ) -> Result<Replaced, StorageError> {
-        let checkpoint = keyspace.begin_checkpoint().expect("it is tiered, and new");
+        let checkpoint = keyspace.disk_mut().begin_checkpoint().expect("it is tiered, and new");
         let commit = ReplicaStore::prepare(checkpoint, point);
         store.commit(&commit)?;
-        keyspace.finish_checkpoint(&commit, store.view());
+        keyspace.disk_mut().finish_checkpoint(&commit, store.view());
         self.publish(replica, point, store)
     }
 
