@@ -5,7 +5,7 @@
 #[path = "support/generated.rs"]
 mod generated;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -130,6 +130,23 @@ const FORBIDDEN_NAMES: [&str; 11] =
     ["common", "util", "utils", "helper", "helpers", "manager", "managers", "service", "services", "misc", "types"];
 /// Of code; the tests at its end do not count.
 const FILE_LINES_MAX: usize = 700;
+/// The types with the most methods, by top-level folder. These limits may only fall, and no other type may outgrow the last.
+const LARGEST_TYPES: &[(&str, usize)] = &[
+    ("node::Replica", 191),
+    ("keyspace::Keyspace", 188),
+    ("proxy::Router", 179),
+    ("proxy::Frontend", 164),
+    ("keyspace::Store", 150),
+];
+/// The longest functions, by file, and their lines. These limits may only fall, and no other function may outgrow the last.
+const LONGEST_FUNCTIONS: &[(&str, usize)] = &[
+    ("src/core/lua/machine/straight.rs: run_straight", 138),
+    ("src/node/shell/control/mod.rs: dispatch", 135),
+    ("src/core/keyspace/entry/mod.rs: decode", 115),
+    ("src/proxy/frontend/intake.rs: parse_requests", 103),
+    ("src/core/keyspace/txn/prepare.rs: prepare_one", 103),
+    ("src/node/txn/coordinator.rs: hear", 95),
+];
 /// The codes of errors that say something about the cluster, so that a hand-written page must explain each of them.
 const EXPLAINED_CODES: [&str; 9] =
     ["BUSY", "CROSSSLOT", "DENIED", "FULL", "MISCONF", "MOVED", "OOM", "TIMEOUT", "UNAVAILABLE"];
@@ -452,6 +469,91 @@ fn only_replay_knows_the_gates_of_old_releases() {
     });
     let readers = BTreeSet::from_iter(files.iter().map(|(path, _)| path.to_str().unwrap()));
     assert_eq!(readers, BTreeSet::from(HISTORY_READERS), "a cluster serves only at `Level::OLDEST` or above");
+}
+
+/// The name of the function that a line begins, if it does.
+fn function_name(line: &str) -> Option<&str> {
+    let (before, rest) = line.split_once("fn ")?;
+    let is_qualifier =
+        |word: &str| word.starts_with("pub") || word.ends_with(')') || ["const", "async", "unsafe"].contains(&word);
+    let name = rest.split(['(', '<']).next()?;
+    (before.split_whitespace().all(is_qualifier) && !before.contains("//")).then_some(name)
+}
+
+/// The functions of formatted code that have a body, each with its number of lines.
+fn function_lines(text: &str) -> Vec<(&str, usize)> {
+    let lines = Vec::from_iter(text.lines());
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let measure = |start: usize| {
+        let name = function_name(lines[start])?;
+        let is_last = |line: &&str| indent(line) == indent(lines[start]) && line.ends_with(['}', ';']);
+        let last = lines[start..].iter().position(is_last)?;
+        lines[start + last].ends_with('}').then_some((name, last + 1))
+    };
+    (0..lines.len()).filter_map(measure).collect()
+}
+
+/// The name of its type for each method of formatted code, except those that implement a trait.
+fn method_owners(text: &str) -> Vec<&str> {
+    let (mut owner, mut owners) = (None, Vec::new());
+    for line in text.lines() {
+        if line.starts_with("impl") && !line.contains(" for ") {
+            let mut depth = 0;
+            let mut words = line.split(|c| {
+                depth += i32::from(c == '<') - i32::from(c == '>');
+                depth > 0 || " >:".contains(c)
+            });
+            owner = words.find(|word| word.starts_with(char::is_uppercase));
+        } else if line == "}" {
+            owner = None;
+        } else if !line.starts_with("     ") && function_name(line).is_some() {
+            owners.extend(owner);
+        }
+    }
+    owners
+}
+
+/// Checks sizes against limits that may only fall. A limit must follow once its size is a tenth lower.
+fn check_limits(sizes: &BTreeMap<String, usize>, limits: &[(&str, usize)]) {
+    let others_max = limits.iter().map(|(_, limit)| *limit).min().unwrap_or(0);
+    let limit_of = |name: &str| limits.iter().find(|it| it.0 == name).map_or(others_max, |it| it.1);
+    let grown = sizes.iter().filter(|(name, size)| **size > limit_of(name));
+    let mut wrong =
+        Vec::from_iter(grown.map(|(name, size)| format!("{name}: {size} exceeds {}; split it", limit_of(name))));
+    let shrunk = limits.iter().filter(|(name, limit)| sizes.get(*name).is_none_or(|size| size * 10 <= limit * 9));
+    wrong.extend(shrunk.map(|(name, _)| format!("{name}: lower its limit, or list the next largest in its place")));
+    complain(&wrong);
+}
+
+#[test]
+fn the_largest_types_only_shrink() {
+    let mut methods = BTreeMap::new();
+    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
+        for owner in method_owners(without_tests(&text)) {
+            *methods.entry(format!("{}::{owner}", folder_of(&path).unwrap_or("main"))).or_default() += 1;
+        }
+    }
+    check_limits(&methods, LARGEST_TYPES);
+}
+
+#[test]
+fn the_longest_functions_only_shrink() {
+    let mut lines = BTreeMap::new();
+    for (path, text) in sources("src").into_iter().filter(|(path, _)| !is_test(path)) {
+        for (name, count) in function_lines(without_tests(&text)) {
+            let longest = lines.entry(format!("{}: {name}", path.display())).or_default();
+            *longest = count.max(*longest);
+        }
+    }
+    check_limits(&lines, LONGEST_FUNCTIONS);
+}
+
+#[test]
+fn methods_and_functions_are_measured() {
+    let text = "impl<B: Backend> Router<B> {\n    /// The fn of it.\n    pub(in crate::a) const fn one(\n        &self,\n    ) {\n        \
+                fn inner() {}\n    }\n}\nimpl Drop for Router {\n    fn drop() {}\n}\ntrait T {\n    fn declared();\n}\n";
+    assert_eq!(method_owners(text), ["Router"]);
+    assert_eq!(function_lines(text), [("one", 5), ("inner", 1), ("drop", 1)]);
 }
 
 #[test]
