@@ -51,8 +51,18 @@ pub fn outgrown_limits<'a>(catalog: &Catalog, reports: impl Iterator<Item = &'a 
     }
     let mut lines = Vec::new();
     let mut largest_bytes = None;
-    for report in reports.filter(|report| report.memory_limit_bytes > 0) {
+    for report in reports {
         let node = &report.node;
+        // An earlier release reports prices, and a node with an earlier catalog may not know its limit.
+        if let Err(reason) = report.release.check(catalog.level) {
+            lines.push(format!("node `{node}`: {reason}"));
+            continue;
+        } else if report.cluster.is_none() || report.revision < catalog.revision {
+            lines.push(format!("node `{node}` has not caught up with the catalog, so its limit is unknown"));
+            continue;
+        } else if report.memory_limit_bytes == 0 {
+            continue;
+        }
         // A replica that has just been loaded may not be in the node's total yet.
         let bytes = report.memory_bytes.max(report.replicas.iter().map(|replica| replica.bytes).sum());
         let slack_bytes = if config.policy.evicts() { report.memory_limit_bytes / CACHE_SLACK_ONE_IN } else { 0 };
@@ -75,6 +85,8 @@ pub fn outgrown_limits<'a>(catalog: &Catalog, reports: impl Iterator<Item = &'a 
             "configure a limit of {} with `CONFIG SET maxmemory` or --max-memory, or {other_way}",
             sufficient_limit(bytes)
         ));
+    } else if !lines.is_empty() && config.policy.evicts() {
+        lines.push("if that lasts, run `pontoon upgrade --finish --allow-eviction`".to_owned());
     }
     lines
 }

@@ -1,7 +1,7 @@
 //! The parser under mangled requests that come in pieces, and the keyspace under mangled commands.
 
 use pontoon::keyspace::{Entry, Keyspace};
-use pontoon::protocol::command::{CommandId, resolve, resolve_at};
+use pontoon::protocol::command::{CommandId, resolve};
 use pontoon::protocol::memcached::{Demand, MemcachedParser, Permissions, base64, lines, translate};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::random::Random;
@@ -126,14 +126,4 @@ fn base64_is_that_of_the_standard() {
         assert_eq!((encoded, base64::decode(text.as_bytes())), (text.into(), Some(bytes.into())));
     }
     assert_eq!(["", "Zg", "Z==="].map(|text| base64::decode(text.as_bytes())), [None, None, None]);
-}
-
-#[test]
-fn a_cluster_at_the_first_level_says_what_is_missing() {
-    let (command, mut spans) = (demands(b"get k\r\n", OPEN, || 7).remove(0).2, Vec::new());
-    parse_array(&command, &mut spans).unwrap();
-    let (args, mut reply, mut text) = (Args::new(&command, &spans), Vec::new(), Vec::new());
-    resolve_at(args, Level::FIRST).unwrap_err().write(args, &mut reply);
-    translate(CommandId::Foreign, &reply, &mut text);
-    assert_eq!(text, format!("{}\r\n", lines::OLD_LEVEL).as_bytes());
 }

@@ -32,7 +32,7 @@ struct Upgrade {
     newest: Level,
     nodes: Vec<Process>,
     proxies: Vec<Process>,
-    /// Only those that run an older release.
+    /// Only those that run the previous release.
     backups: Vec<Process>,
     /// The next step, in human-readable form.
     next: String,

@@ -97,7 +97,7 @@ pub enum SizeLimit {
     Value = 1,
     Request = 2,
     Queues = 3,
-    /// The check of the limits has panicked. Needs feature level 4.
+    /// The check of the limits has panicked.
     Unchecked = 4,
 }
 

@@ -39,7 +39,7 @@ gates! {
     2 => {
         /// The operations `Survey`, `Scan` and `Flush`, and with them commands over all keys under locks.
         ALL_KEYS_FROM,
-        /// The keys in `shards.toml` that confirm a risk. Below this level they are written as comments, which older releases ignore.
+        /// The keys in `shards.toml` that confirm a risk. Below this level, apply accepts a file without them.
         CONFIRMATIONS_FROM,
         /// Blocked clients are detached while no proxy holds their requests.
         DETACHING_FROM,

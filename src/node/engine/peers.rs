@@ -301,7 +301,7 @@ impl Engine {
         self.peers.outboxes.iter_mut()
     }
 
-    /// Called when a connection to a node is established, with the feature level and lease support from its handshake.
+    /// Called when a connection to a node is established, with the lease support from its handshake.
     pub fn peer_connected(&mut self, node: &NodeName, keeps_leases: bool) {
         self.peers.down.remove(node);
         for keyspace in self.replicas().filter_map(|replica| replica.keyspace()) {

@@ -121,21 +121,6 @@ mod tests {
     }
 
     #[test]
-    fn m19_without_turns_two_coordinators_with_several_large_parts_each_alternate() {
-        let permits = with_free_mib(0);
-        let holders = PreparePermits::default();
-        let claim = |name, mib| holders.claim(&permits, name, mib * MIB, Moment::default());
-        let first = claim(name(1, 1, 0), 5).unwrap();
-        assert!(claim(name(2, 1, 0), 5).is_none());
-        let second = claim(name(1, 1, 1), 5).expect("it is alone");
-        drop((first, second));
-        assert!(claim(name(1, 2, 0), 5).is_none(), "the other coordinator has waited longer");
-        assert!(claim(name(2, 9, 0), 1).is_none(), "it has a place of its own");
-        drop([0, 1].map(|part| claim(name(2, 2, part), 5).unwrap()));
-        assert_eq!((permits.held_bytes(), lock(&holders.0).held_bytes.len()), (0, 0));
-    }
-
-    #[test]
     fn m19_others_pass_a_turn_only_if_they_leave_room_or_it_has_expired() {
         let permits = with_free_mib(40);
         let holders = PreparePermits::default();

@@ -68,7 +68,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// between the members of a group. No answer has this tag. A message of its
 /// own could be lost while the answers arrive.
 const AWAITED_MARK: u8 = u8::MAX;
-/// The same if they only observe that the client has not been served yet, which matters within a batch. It needs feature level 3.
+/// The same if they only observe that the client has not been served yet, which matters within a batch.
 const OBSERVED_MARK: u8 = u8::MAX - 1;
 /// Follows those marks, and precedes the [times](crate::keyspace::LockTimes) of the lock. It needs feature level 9.
 const TIMES_MARK: u8 = u8::MAX - 2;

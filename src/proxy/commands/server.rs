@@ -129,7 +129,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// The first feature level has no functions, so the flush succeeds trivially. Test suites start with it.
+    /// A backend without shards has no functions, so the flush succeeds trivially. Test suites start with it.
     fn function_flush(&mut self) {
         let args = self.args;
         match args.len() {

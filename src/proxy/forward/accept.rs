@@ -175,17 +175,16 @@ impl Router {
         self.core.postpone_within(id, roster::TIMEOUT + self.backend.nodes.links.round_trip())
     }
 
-    /// Makes a connection command wait for the nodes if it concerns memory. Returns `Ok` if it can be answered now.
+    /// Makes a connection command wait for the nodes if it concerns memory, and any `INFO` for the first catalog.
+    /// Returns `Ok` if it can be answered now.
     pub fn await_memory(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
         let poll = self.core.clients[id].backend.memory_poll.take();
-        let Some(request) = MemoryRequest::of(spec, args, &self.core.env.server_state().parameters) else {
-            return Ok(());
-        };
+        let request = MemoryRequest::of(spec, args, &self.core.env.server_state().parameters);
         let Nodes { catalog, links, .. } = &mut self.backend.nodes;
-        if catalog.is_none() {
-            let timeout = memory::TIMEOUT + links.round_trip() * 2;
-            return if spec.id == CommandId::Config { self.core.postpone_within(id, timeout) } else { Ok(()) };
+        if catalog.is_none() && (request.is_some() || spec.id == CommandId::Info) {
+            return self.core.postpone_within(id, memory::TIMEOUT + links.round_trip() * 2);
         }
+        let Some(request) = request else { return Ok(()) };
         let now = self.core.env.now();
         let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, now)) {
             None if self.core.clients.wait_for_replies(id) => return Err(Acceptance::Later),

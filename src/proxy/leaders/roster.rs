@@ -171,10 +171,11 @@ mod tests {
     fn only_the_tag_of_the_cached_roster_keeps_it_fresh() {
         let mut cached = CachedRoster::default();
         let later = Moment::at(STALE);
-        cached.receive(b"[]", Moment::default()).unwrap();
+        let empty = br#"{"live":[],"departed":[]}"#;
+        cached.receive(empty, Moment::default()).unwrap();
         cached.receive(RosterTag::of(b"another").bytes(), later).unwrap();
         assert_eq!(cached.within(STALE, later), None);
-        cached.receive(RosterTag::of(b"[]").bytes(), later).unwrap();
+        cached.receive(RosterTag::of(empty).bytes(), later).unwrap();
         assert_eq!(cached.within(STALE, later), Some(&[][..]));
     }
 }

@@ -41,7 +41,12 @@ fn a_sentinel_client_finds_a_proxy_and_another_when_that_is_killed() {
     let addresses = Vec::from_iter(cluster.proxies.iter().map(|proxy| proxy.address.clone()));
     let ports = Vec::from_iter(addresses.iter().map(|address| address.rsplit(':').next().unwrap()));
     let mut second = Client::open(&addresses[1], PATIENCE).unwrap();
-    assert!(second.ask("sentinel get-master-addr-by-name any").ends_with(&format!(" {}", ports[1])));
+    let mut first = Client::open(&addresses[0], PATIENCE).unwrap();
+    until_true("an agreed master", || {
+        let [one, other] = [&mut first, &mut second].map(|it| it.ask("sentinel get-master-addr-by-name any"));
+        assert!(ports.iter().any(|port| other.ends_with(&format!(" {port}"))), "{other}");
+        one == other
+    });
     assert!(second.ask("sentinel masters").contains("orders"));
     until_true("the other proxy", || second.ask("sentinel sentinels any").contains(&format!(" {} ", ports[0])));
 

@@ -6,6 +6,7 @@ use super::*;
 use crate::cli::status::gather::NodeAnswer;
 use crate::cluster::client::operator::Target;
 use crate::protocol::internal::control::{LeadersReport, MoveDirection, MovesReport, StallReport};
+use crate::topology::Level;
 use crate::topology::{CatalogCommand, Incarnation, LogIndex, Release, ReplicaId, ShardsConfig};
 
 pub fn catalog() -> Catalog {
@@ -13,7 +14,7 @@ pub fn catalog() -> Catalog {
     let shard = "[[shard]]\nname = \"a\"\nnodes = [\"n1\", \"n2\", \"n3\"]\n";
     let text = format!("version = 4\n{}{}{}{shard}", node(1), node(2), node(3));
     let config = ShardsConfig::parse(&text, "f").unwrap();
-    Catalog::found(ClusterId(1), 2, &config, &BTreeMap::new())
+    Catalog { level: Level::OLDEST, ..Catalog::found(ClusterId(1), 2, &config, &BTreeMap::new()) }
 }
 
 /// A node's report on its replica of shard `a`.

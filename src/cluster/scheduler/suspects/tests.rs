@@ -65,31 +65,6 @@ fn slow_links_are_blamed_on_their_common_end_unless_it_stalls() {
 }
 
 #[test]
-fn there_are_no_suspects_while_an_older_release_runs() {
-    let names = ["n0", "n1", "n2"].map(NodeName::new);
-    let health = |proxies| HealthReport { proxies, ..HealthReport::default() };
-    let reports =
-        [Some(0), Some(3), None].map(|it| LeadersReport { health: it.map(health), ..LeadersReport::default() });
-    assert_eq!(Suspects::of(names.iter().zip(&reports)), Suspects::default());
-}
-
-#[test]
-fn a_cut_between_upgraded_nodes_shows_while_an_older_release_runs() {
-    let names = ["n0", "n1", "n2"].map(NodeName::new);
-    for (silent_peer, expected) in [(1, [true, false, false]), (2, [false; 3])] {
-        let reports = [0, 1, 2].map(|own| {
-            let silent_ms = |peer| if (own, peer) == (0, silent_peer) { CUT_MS } else { 0 };
-            let link = |peer| LinkReport { silent_ms: silent_ms(peer), ..LinkReport::default() };
-            let links = (0..3).filter(|peer| *peer != own).map(|peer| (names[peer].clone(), link(peer))).collect();
-            let health = (own < 2).then(|| HealthReport { links, ..HealthReport::default() });
-            LeadersReport { health, ..LeadersReport::default() }
-        });
-        let suspects = Suspects::of(names.iter().zip(&reports));
-        assert_eq!(names.each_ref().map(|node| suspects.is_cut(node)), expected);
-    }
-}
-
-#[test]
 fn a_node_that_keeps_losing_the_proxies_is_a_suspect_unless_all_do() {
     let flaps = "n1 has a slow or flapping link to the proxies: the last delay was 300 ms";
     for (counts, expected) in [([0, 3, 0], flaps), ([2, 3, 2], ""), ([3, 3, 3], "")] {

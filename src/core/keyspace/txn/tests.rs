@@ -187,19 +187,6 @@ fn costly_commands_without_a_step_limit_are_prepared_in_pieces() {
 }
 
 #[test]
-fn a_directive_turns_on_pieces_at_a_participant_of_level_1() {
-    let mut k = whole();
-    k.rise(Level(1));
-    apply(&mut k, NOW, "SETRANGE a 600000 x");
-    let lock = lock(&mut k, &[slot("a")]);
-    let counts = [Vec::new(), Directive::Meter { steps_max: 1_000_000 }.encoded()].map(|prefix| {
-        let operations = [prefix, work("GET a")].concat().repeat(5);
-        ScratchKeyspace::default().try_all(&k, &mut k.trial(lock, 0).unwrap(), &operations, &mut Vec::new())
-    });
-    assert_eq!(counts, [5, 2]);
-}
-
-#[test]
 fn a_scan_is_charged_for_the_keys_that_it_visits() {
     let mut k = shard();
     (0..100).for_each(|n| drop(apply(&mut k, NOW, &format!("SET {{a}}{n} 1"))));

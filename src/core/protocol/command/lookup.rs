@@ -115,7 +115,7 @@ pub fn resolve_at(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, 
     }
 }
 
-/// Resolves a request as an older release would, whose feature level lacks the command.
+/// Resolves a request at a feature level that may lack the command.
 #[cold]
 fn resolve_older(args: Args<'_>, level: Level) -> Result<&'static CommandSpec, CommandError> {
     match lookup(args.name()).filter(|spec| spec.level <= level) {

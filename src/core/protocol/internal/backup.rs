@@ -49,7 +49,7 @@ wire_enum! {
         Summary { shard: ShardId, lost: &'a [u8] } = 8,
         /// The next chunk of a write set that a lost coordinator has committed. After the last one, the shard's leader logs it.
         Finish { shard: ShardId, coordinator: ShardId, lock: u64, is_last: bool, work: &'a [u8] } = 9,
-        /// Cuts a replica off from its group for good. The node responds once that is on disk. Requires feature level 4.
+        /// Cuts a replica off from its group for good. The node responds once that is on disk.
         Seal { shard: ShardId } = 10,
     }
 }

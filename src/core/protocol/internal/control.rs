@@ -75,7 +75,7 @@ pub enum ControlRequest {
     Identify,
     /// Requests the status of the node's replicas. Answered with [`ControlReply::Status`].
     Status,
-    /// The same without [`NodeReport::proxies`], from feature level 6 on.
+    /// The same without [`NodeReport::proxies`].
     BriefStatus,
     /// Requests the node's load measurements. Answered with [`ControlReply::Measures`].
     Measures,
@@ -196,7 +196,7 @@ pub enum ControlRequest {
     },
     /// Requests the key count and size of each slot of a shard. Any replica answers with [`ControlReply::SlotUsage`].
     SlotUsage { shard: ShardId },
-    /// Requests the node's measurements of all slots. Answered with [`ControlReply::SlotLoad`]. Requires feature level 4.
+    /// Requests the node's measurements of all slots. Answered with [`ControlReply::SlotLoad`].
     SlotLoad,
     /// Releases the locks of a lost coordinator without applying their write sets. The leader answers with [`ControlReply::Released`].
     ReleaseLocks {
@@ -576,9 +576,6 @@ pub struct ActivityReport {
     /// The cross-shard requests that it has coordinated, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transactions: Option<crate::protocol::reports::transactions::TransactionsReport>,
-    /// The latest restorable point in time that a backup has reported, in Unix milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backup_until_ms: Option<u64>,
     /// Its queues, if it leads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<crate::protocol::reports::queues::QueueReport>,

@@ -13,10 +13,10 @@ pub enum RequestKind {
     Read(ReadKind),
     /// Changes the state machine through a log entry.
     Write(WriteKind),
-    /// A cross-shard transaction with this shard as [coordinator](super::txn). Requires feature level 1.
+    /// A cross-shard transaction with this shard as [coordinator](super::txn).
     CrossShard(TxnKind),
     /// A read of one key that waits for a limited time while it finds nothing (a long poll). An empty body cancels the client's other
-    /// waits. Requires feature level 1.
+    /// waits.
     Listen,
 }
 
@@ -75,7 +75,7 @@ pub struct Named {
     /// Whether an earlier attempt may have been accepted.
     pub retried: bool,
     /// The guard of a command or transaction: it is [skipped](super::txn::SKIPPED) unless the session's write with this sequence number
-    /// has taken effect. Requires feature level 2.
+    /// has taken effect.
     pub after: Option<u64>,
 }
 

@@ -31,16 +31,16 @@ pub struct RosterEntry {
     pub from: IpAddr,
     /// The endpoint that the proxy advertises.
     pub endpoint: ProxyEndpoint,
-    /// The port of its `--sentinel-listen`. Like the next field, it is sent from feature level 4 on.
+    /// The port of its `--sentinel-listen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel_port: Option<u16>,
     /// Whether it fails its readiness check.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
-    /// The address of its `--replica-listen`, from feature level 5 on.
+    /// The address of its `--replica-listen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<SocketAddr>,
-    /// Whether it is shutting down, from feature level 6 on.
+    /// Whether it is shutting down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
     /// The Unix time since which it has been ready, by its own clock. Like the next field, it is set from feature level 9 on.
@@ -51,7 +51,7 @@ pub struct RosterEntry {
     pub hides_from_map: bool,
 }
 
-/// A node's response. Before feature level 6, it is only the array of the live proxies.
+/// A node's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     pub live: Vec<RosterEntry>,

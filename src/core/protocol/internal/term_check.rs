@@ -1,4 +1,4 @@
-//! Term checks (feature level 4), with which leaders confirm their leadership for ReadIndex. One frame carries those of many groups.
+//! Term checks, with which leaders confirm their leadership for ReadIndex. One frame carries those of many groups.
 //!
 //! `consensus/group/term_checks.rs` has the rules.
 

@@ -38,7 +38,6 @@ pub const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object";
 
 pub const LONG_LINE: &str = "CLIENT_ERROR line too long";
 pub const OTHER_TYPE: &str = "SERVER_ERROR this key holds no string";
-pub const OLD_LEVEL: &str = "SERVER_ERROR memcached needs a cluster at level 1: see pontoon upgrade --finish";
 pub const NO_BINARY: &str = "The binary protocol is not supported: use the text protocol";
 
 pub fn put(out: &mut Vec<u8>, line: &str) {

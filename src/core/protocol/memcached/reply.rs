@@ -45,7 +45,6 @@ pub fn translate_error(error: &str, out: &mut Vec<u8>) {
         "DENIED" => &format!("CLIENT_ERROR {error}"),
         "NOPERM" => &format!("CLIENT_ERROR {text}"),
         _ if error == errors::TOO_MANY_CLIENTS => lines::TOO_MANY_CLIENTS,
-        _ if text.starts_with("unknown command") => lines::OLD_LEVEL,
         _ => match text.strip_suffix(UNCHANGED) {
             Some(reason) => &format!("SERVER_ERROR nothing was changed: {reason}"),
             None => &format!("SERVER_ERROR {text}"),

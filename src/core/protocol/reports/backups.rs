@@ -8,7 +8,7 @@ use crate::topology::{Catalog, Level, Release};
 
 /// A continuous backup reports every second. After this much silence it counts as stopped, which leaves time for a restart.
 pub const SILENT_MS_MAX: u64 = 15_000;
-/// A backup of an older release that is silent for this long is taken to have ended.
+/// A backup of the previous release that is silent for this long is taken to have ended.
 pub const OUTDATED_SILENT_MS: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,11 +54,12 @@ pub struct BackupReport {
     /// Why it could not start again with its `shards.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_trouble: Option<String>,
+    #[serde(default)]
     pub release: Release,
 }
 
 impl BackupReport {
-    /// The newest report of each backup that still runs an older release.
+    /// The newest report of each backup that still runs the previous release.
     pub fn outdated<'a>(reports: impl IntoIterator<Item = &'a Self>) -> Vec<&'a Self> {
         let mut newest = Vec::from_iter(reports);
         newest.compact_sort_by_key(|report| (report.id, report.ago_ms));

@@ -248,7 +248,8 @@ pub struct MachineShare {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheLimit {
-    /// The policy evicts nothing.
+    /// The policy evicts nothing. The alias lets an operator's command tell a node below feature level 7 how to upgrade.
+    #[serde(alias = "pending")]
     None,
     InForce,
 }

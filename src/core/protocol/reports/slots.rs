@@ -142,7 +142,7 @@ mod tests {
             KeySample::common_cause(&samples, samples[0].slot)
         };
         assert_eq!(cause(0, &["{t}a", "{t}a", "{t}b", "other"]).unwrap(), "key {t}a");
-        assert_eq!(cause(0, &["{t\n}a", "{t\n}b", "{t\n}c"]).unwrap(), r"hash tag {t\x0a}");
+        assert_eq!(cause(0, &["{t\n}a", "{t\n}b", "{t\n}c"]).unwrap(), r"hash tag {t\n}");
         assert_eq!(cause(3, &["{t}a", "{t}b", "c"]).unwrap(), "database 3");
         assert_eq!(cause(3, &["a"]).unwrap(), "key a in database 3");
         assert_eq!(cause(0, &["t", "{t}b"]), None);

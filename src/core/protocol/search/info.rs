@@ -31,7 +31,7 @@ wire_struct! {
 }
 
 impl IndexCounts {
-    /// Also sums the health, if the parts have it.
+    /// Also sums the health.
     pub fn sum<'a>(parts: &[&'a [u8]]) -> SearchResult<(Self, IndexHealth<'a>)> {
         let mut sum = Self::default();
         let mut health = IndexHealth::default();

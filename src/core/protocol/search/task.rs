@@ -21,7 +21,7 @@ wire_enum! {
         Tags { field: u32 } = 4,
         /// The part has the slots that may have further documents, and then a batch of keys.
         Keys = 5,
-        /// The part is the shard's [`Statistics`]. `level` is the cluster's feature level, by whose rules the request is read.
+        /// The part is the shard's [`Statistics`]. `level` is the cluster's feature level. All that are served read a request alike.
         Statistics { level: Level } = 6,
         /// The part is a count, followed by hits, rows or groups. `statistics` is empty unless scores matter.
         Results { level: Level, statistics: &'a [u8] } = 7,

@@ -12,6 +12,7 @@ use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::{Answers, Ticket};
+use crate::node::engine::long::join_piece;
 use crate::node::engine::{Engine, Resources};
 use crate::node::machine::Machine;
 use crate::node::options::EngineOptions;
@@ -229,7 +230,9 @@ impl Nodes {
             engine.run_forks(now, wall, &mut self.told);
             for (to, outbox) in engine.peers_mut() {
                 let to = (0..NODES).find(|n| name(*n) == *to).unwrap();
-                carried.push((node, to, std::mem::take(&mut outbox.frames)));
+                let mut frames = std::mem::take(&mut outbox.frames);
+                while outbox.long.take_piece(&mut frames) {}
+                carried.push((node, to, frames));
             }
             engine.take_actions();
         }
@@ -244,7 +247,7 @@ impl Nodes {
         }
         for (_, to, frames) in carried {
             let mut assembler = crate::protocol::internal::frame::Assembler::new(64 << 20);
-            let mut rest = frames.as_slice();
+            let (mut rest, mut long) = (frames.as_slice(), Vec::new());
             while let Some(frame) = split_frame(rest).unwrap() {
                 rest = &rest[frame.consumed..];
                 let Some(message) = assembler.push(frame).unwrap() else { continue };
@@ -263,6 +266,10 @@ impl Nodes {
                         if !lost {
                             self.engines[to].peer_move(message.payload, now, wall, &mut self.told);
                         }
+                    }
+                    Kind::LongRaft => {
+                        let whole = join_piece(&mut long, message.payload, usize::MAX).unwrap();
+                        whole.into_iter().for_each(|whole| self.engines[to].peer_message(whole));
                     }
                     _ => self.engines[to].peer_message(Bytes::copy_from_slice(message.payload)),
                 }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::protocol::internal::split::put_ordinal;
-use crate::protocol::internal::transaction;
 
 const REACH_BYTES: u64 = 1_000_000;
 
@@ -40,20 +39,6 @@ fn short_writes_that_reach_far_count_as_far_as_they_reach() {
         assert_eq!(taken(&trio, &asked), expected, "the one that goes over the limit is taken, and none after it");
         let used = trio.engines[0].memory().used_bytes();
         assert!(used < REACH_BYTES * 5, "{used}");
-    }
-}
-
-#[test]
-fn a_transaction_is_taken_if_its_requests_would_be_one_after_the_other() {
-    for (count, is_taken) in [(4, true), (5, false)] {
-        let mut trio = limited();
-        let (mut body, mut requests) = (Vec::new(), Vec::new());
-        (0..count).for_each(|number| requests.extend(far(&format!("new:{number}"))));
-        transaction::put(&mut body, std::iter::empty(), &requests);
-        let set = |head: &mut RequestHead| head.kind = RequestKind::Write(WriteKind::Transaction(None));
-        let asked = trio.ask_body(0, &body, Slot::of_key(b"new:0"), set);
-        trio.exchange();
-        assert_eq!(taken(&trio, &[asked]) == 1, is_taken, "{count}: {:?}", trio.reply(asked));
     }
 }
 

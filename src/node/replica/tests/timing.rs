@@ -1,4 +1,4 @@
-//! Log time from feature level 1 on, across leader changes.
+//! Log time across leader changes.
 
 use super::*;
 use crate::keyspace::{QueueStep, Step, unpack};
@@ -7,6 +7,14 @@ use crate::protocol::wire::Wire;
 use crate::topology::{Level, MoveId, SlotEpoch};
 
 impl Trio {
+    /// The first node leads, and all have just heard its log time.
+    fn in_time() -> Self {
+        let mut trio = Self::led(second(), true);
+        trio.write(0, "1");
+        trio.exchange();
+        trio
+    }
+
     fn hand_over(&mut self, from: usize, to: usize) {
         let id = self.replica(to).id();
         self.engines[from].replica_mut(SHARD).unwrap().group_mut().transfer(id);
@@ -38,8 +46,7 @@ impl Trio {
 
 #[test]
 fn r8_leaders_whose_clocks_are_apart_do_not_drive_log_time_forward() {
-    let mut trio = Trio::led(second(), true);
-    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+    let mut trio = Trio::in_time();
     trio.off_ms = [0, 4_000, 0];
     trio.ticks(40);
     let (since_ms, before) = (trio.now_ms, trio.told_time(0));
@@ -53,8 +60,7 @@ fn r8_leaders_whose_clocks_are_apart_do_not_drive_log_time_forward() {
 #[test]
 fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
     for set_ms in [-300_000, 300_000] {
-        let mut trio = Trio::led(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+        let mut trio = Trio::in_time();
         trio.ticks(40);
         let (since_ms, before) = (trio.now_ms, trio.told_time(0));
         trio.off_ms = [set_ms; 3];
@@ -74,12 +80,10 @@ fn r8_who_leads_next_goes_on_with_log_time_though_all_clocks_were_set() {
 
 #[test]
 fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set() {
-    let mut trio = Trio::led(second(), true);
-    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+    let mut trio = Trio::in_time();
     trio.ticks(40);
     let (since_ms, before) = (trio.now_ms, trio.told_time(0));
     trio.restart(1);
-    trio.engines[1].adopt_level(Level::NEWEST);
     trio.exchange();
     assert!(trio.replica(1).reads().is_starting());
     trio.off_ms = [300_000; 3];
@@ -91,12 +95,10 @@ fn r8_a_transfer_to_a_starting_replica_keeps_log_time_though_all_clocks_were_set
 #[test]
 fn r8_a_starting_replica_takes_log_time_from_its_voters() {
     for (set_ms, is_transfer) in [(10_000, true), (10_000, false), (300_000, false), (-300_000, false)] {
-        let mut trio = Trio::led(second(), true);
-        trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+        let mut trio = Trio::in_time();
         trio.ticks(40);
         let (since_ms, before) = (trio.now_ms, trio.told_time(0));
         trio.restart(1);
-        trio.engines[1].adopt_level(Level::NEWEST);
         trio.exchange();
         assert!(trio.replica(1).reads().is_starting());
         trio.off_ms = [set_ms; 3];

@@ -21,7 +21,6 @@ use crate::protocol::internal::control::{
 };
 use crate::protocol::internal::frame::Role;
 use crate::protocol::reports::autopilot::PlacementReport;
-use crate::protocol::reports::backups::BackupSummary;
 use crate::protocol::reports::cpu::ReplicaCpu;
 use crate::protocol::reports::memory::DataSizes;
 use crate::topology::compact::{CollectMap, CompactSort};
@@ -31,13 +30,9 @@ use crate::topology::{Catalog, LogTime, Release, ShardId, ShardName, ShardRecord
 const INDEX_NAMES_MAX: usize = 20;
 
 pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: bool) -> NodeReport {
-    let backup_until_ms = {
-        let node = shared.borrow();
-        BackupSummary::latest_ms(&node.supervisor().backups(node.now()))
-    };
     let ask = move |Scope { engine, now, wall, .. }: Scope<'_>| {
         let catalog = engine.catalog().map(|catalog| &**catalog);
-        let replicas = engine.replicas().map(|replica| replica_report(replica, catalog, backup_until_ms, now, wall));
+        let replicas = engine.replicas().map(|replica| replica_report(replica, catalog, now, wall));
         (replicas.collect::<Vec<_>>(), engine.leader_reports())
     };
     let Survey { answers, silent } = Survey::of(shared, ask).await;
@@ -127,13 +122,7 @@ pub fn leaders_report(
     }
 }
 
-pub fn replica_report(
-    replica: &Replica,
-    catalog: Option<&Catalog>,
-    backup_until_ms: Option<u64>,
-    now: Moment,
-    wall: LogTime,
-) -> ReplicaReport {
+pub fn replica_report(replica: &Replica, catalog: Option<&Catalog>, now: Moment, wall: LogTime) -> ReplicaReport {
     /// Maximum queues reported per shard.
     const QUEUES_MAX: usize = 1000;
     const DIFFERS: &str = "scripts ran differently there than on the leader, so it is receiving the leader's snapshot";
@@ -175,7 +164,6 @@ pub fn replica_report(
             index_names: keyspace.index_names(INDEX_NAMES_MAX),
             sizes: (!keyspace.is_tiered())
                 .then(|| DataSizes { price_bytes: usage.bytes, footprint_bytes: keyspace.footprint() }),
-            backup_until_ms,
             catch_up: record.and_then(|record| replica.catch_up_report(record)),
             cpu: Some(ReplicaCpu {
                 cpu_percent: 0,

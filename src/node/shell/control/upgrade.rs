@@ -42,14 +42,12 @@ pub async fn raise_old_catalog(shared: SharedNode) {
         let Some((_, catalog)) = autopilot::leads(&shared.borrow(), |catalog| catalog.level < Level::OLDEST) else {
             continue;
         };
-        // All peers run this release, so only eviction needs a check.
+        // Nodes of an earlier release are kept out of every group, so only eviction needs a check.
         let mut level = LAST_PRICED;
         if catalog.level >= LAST_PRICED {
             let reports = poll_nodes(&shared, &catalog, ControlRequest::BriefStatus).await;
             let answered = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
-            let fits = |report: &&NodeReport| {
-                report.cluster.is_some() && outgrown_limits(&catalog, std::iter::once(*report)).is_empty()
-            };
+            let fits = |report: &&NodeReport| outgrown_limits(&catalog, std::iter::once(*report)).is_empty();
             fitted.extend(answered.filter(fits).map(|report| report.node.clone()));
             if !reports.iter().all(|(node, report)| report.is_ok() && fitted.contains(node)) {
                 tokio::time::sleep(NODES_POLL).await;

@@ -14,7 +14,8 @@ use crate::protocol::reports::tls::{LinkReport, TlsReport};
 use crate::topology::config::NAME_BYTES_MAX;
 
 /// The commands that a stricter policy must not lock out. They connect anew for each request, so their latest links stand for them.
-const RETURNING_COMMANDS: [&str; 3] = ["backup", "dashboard", "upgrade"];
+/// During a rolling upgrade, a dashboard can still call itself `page`.
+const RETURNING_COMMANDS: [&str; 4] = ["backup", "dashboard", "page", "upgrade"];
 /// Such a command counts as connected for this long. A backup and a dashboard connect about once a second.
 const RETURN_MAX: Duration = Duration::from_secs(5);
 const RETURNING_MAX: usize = 64;

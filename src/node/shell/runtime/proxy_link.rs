@@ -69,7 +69,7 @@ pub fn judge(host: Host<'_>, hello: &Hello) -> Result<Welcome, String> {
     {
         return Err(format!("node `{me}` belongs to cluster {mine}, not {theirs}"));
     }
-    // An older release would drop the catalog fields that it does not know, and pass the rest on.
+    // A release below the cluster's feature level would drop the catalog fields that it does not know, and pass the rest on.
     hello.release.check(host.level)?;
     if hello.role == PeerRole::Node {
         let name = NodeName::new(&hello.name);
@@ -123,7 +123,7 @@ pub fn handle_heartbeat(
         }
         status = connections.status_deltas.tell(status.sequence, status.revision, heartbeat.known);
     }
-    // An older release would drop the catalog fields that it does not know, and pass the rest on. It may still be connected if it arrived
+    // A release below the cluster's feature level would drop the catalog fields that it does not know, and pass the rest on. It may still be connected if it arrived
     // while the feature level was raised, or if a full disk keeps this node from adopting the feature level.
     let newer = supervisor.catalog().filter(|c| c.revision > told && c.level.demanded() <= level);
     let newer = newer.map(|catalog| connections.encoded(catalog));

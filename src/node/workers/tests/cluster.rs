@@ -258,7 +258,8 @@ impl Cluster {
         let names: Vec<String> = (0..nodes).map(|node| name(node).to_string()).collect();
         (1..=shards).for_each(|n| text += &format!("[[shard]]\nname = 's{n:02}'\nnodes = {names:?}\n"));
         let config = ShardsConfig::parse(&text, "test").unwrap();
-        let catalog = Arc::new(Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new()));
+        let catalog =
+            Arc::new(Catalog { level: Level::OLDEST, ..Catalog::found(ClusterId(7), 1, &config, &BTreeMap::new()) });
         let (links, cut) = Default::default();
         let mut cluster = Self { nodes: Vec::new(), catalog, links, cut, options, now_ms: 10_000, last_id: 0 };
         cluster.nodes = (0..nodes).map(|node| cluster.start(node, &Stored::default())).collect();

@@ -49,7 +49,7 @@ fn a_cross_shard_request_takes_the_requests_behind_it_along() {
         ("1", "MULTI; DEL @a; DEL @b; EXEC;".repeat(3), &[3]),
         ("4", format!("{CROSS} GET @a; MSET @a 1 @b 1; CLIENT READS any; {CROSS}"), &[3, 0]),
         ("4", format!("{CROSS} PING; SELECT 0; UNWATCH; WAIT 0 0; CLIENT ID; MGET @a @b;").repeat(3), &[6]),
-        ("4", format!("{CROSS} {CROSS} SELECT 1; DEL @a;"), &[2, 0]),
+        ("4", format!("{CROSS} {CROSS} SELECT 1; DEL @a;"), &[3]),
         ("4", format!("{CROSS} BLPOP @a 0; {CROSS}"), &[0, 0, 0]),
         ("4", format!("{CROSS} SET @a {};", "x".repeat(60_000)).repeat(5), &[9, 0]),
         ("4", CROSS.to_owned() + &"DEL @a;".repeat(10), &[9, 0, 0]),

@@ -279,12 +279,11 @@ fn a_client_is_unblocked_by_another() {
     let (c, got) = w.blocked("0");
     let other = w.client();
     w.send(other, &["CLIENT", "UNBLOCK", "2"]);
-    w.send(other, &["CLIENT", "UNBLOCK", "99"]);
     w.send(other, &["CLIENT", "UNBLOCK", "1", "ERROR"]);
     w.send(other, &["CLIENT", "UNBLOCK", "1", "ERROR"]);
-    assert_eq!(w.read(other), ":0\r\n:0\r\n");
+    assert_eq!(w.read(other), ":0\r\n");
     let observer = w.client();
-    w.send(observer, &["CLIENT", "LIST"]);
+    w.send(observer, &["CLIENT", "LIST", "ID", "1"]);
     assert!(w.read(observer).contains("flags=b "));
     w.send(observer, &["INFO", "clients"]);
     assert!(w.read(observer).contains("blocked_clients:1\r\n"));

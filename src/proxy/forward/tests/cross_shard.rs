@@ -27,8 +27,10 @@ fn it_goes_alone() {
     let (mut w, c, [a, b]) = world();
     w.send(c, &["SET", &b, "1"]);
     w.send(c, &["RENAME", &a, &b]);
-    w.send(c, &["SET", &b, "2"]);
     for is_cross_shard in [false, true, false] {
+        if is_cross_shard {
+            w.send(c, &["SET", &b, "2"]);
+        }
         let got = w.answer_all("+OK\r\n");
         assert!(got.len() == 1 && matches!(got[0].head.kind, RequestKind::CrossShard(_)) == is_cross_shard, "{got:?}");
     }

@@ -71,7 +71,14 @@ impl Got {
     }
 
     fn identity(&self) -> Option<Identity> {
-        Some(self.write()?.named()?.identity)
+        match &self.head.kind {
+            RequestKind::CrossShard(kind) => Some(kind.named.identity),
+            _ => Some(self.write()?.named()?.identity),
+        }
+    }
+
+    fn is_cross_shard(&self) -> bool {
+        matches!(self.head.kind, RequestKind::CrossShard(_))
     }
 
     fn is_retried(&self) -> bool {
@@ -213,6 +220,21 @@ impl World {
         self.turn();
     }
 
+    /// Lets time pass until a client has been sent something, while the nodes send nothing but their status.
+    fn await_reply(&mut self, client: ClientId) -> String {
+        for _ in 0..30 {
+            self.tick(100);
+            Vec::from_iter((0..3).filter(|node| self.nodes[*node].connected))
+                .into_iter()
+                .for_each(|node| self.push_status(node));
+            let reply = self.read(client);
+            if !reply.is_empty() {
+                return reply;
+            }
+        }
+        panic!("no reply")
+    }
+
     fn turn(&mut self) {
         loop {
             self.frontend.run_deferred();
@@ -314,8 +336,7 @@ impl World {
                     self.nodes[node].given.push(Revision(revision));
                 }
                 // Of rosters and listeners.
-                _ if !self.catalog.level.is_first() => {}
-                other => panic!("{other:?}"),
+                _ => {}
             }
         }
         input.drain(..whole);

@@ -1,7 +1,6 @@
 //! Slots that move while requests for them are on their way: each rule with the interleaving that it closes.
 
 use super::*;
-use crate::protocol::errors;
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::split::{count, next_part};
@@ -327,7 +326,7 @@ fn scattered_reads_are_cut_again_and_answered_in_the_order_of_their_keys() {
 }
 
 #[test]
-fn keys_that_parted_are_told_of_and_counted() {
+fn a_command_whose_keys_parted_is_coordinated_before_those_behind_it() {
     let mut w = World::new();
     let c = w.client();
     let (a, b) = (key_of(0, 1), key_of(0, 2));
@@ -336,18 +335,19 @@ fn keys_that_parted_are_told_of_and_counted() {
     let (rename, append) = (w.take(0), w.take(0));
     w.redirect(0, &rename, Some(at(&b, 2, 9)));
     w.supersede(0, &append);
+    let rename = w.take(0);
+    assert!(rename.is_cross_shard() && w.nodes[0].got.is_empty());
+    w.reply(0, &rename, 11, "+OK\r\n");
+    w.tick(2);
     let append = w.take(0);
     w.reply(0, &append, 12, ":1\r\n");
-    let cross = format!("-{}\r\n", crate::protocol::errors::CROSS_SLOT);
-    assert_eq!(w.read(c), format!("{cross}:1\r\n"));
-    w.send(c, &["RENAME", &a, &b]);
-    assert_eq!(w.read(c), cross);
-    assert_eq!(w.frontend.core().env.stats().cross_slot.get(), 2);
+    assert_eq!(w.read(c), "+OK\r\n:1\r\n");
     w.teach(&a, 2, 9);
     w.send(c, &["RENAME", &a, &b]);
     let rename = w.take(1);
+    assert!(!rename.is_cross_shard(), "together again");
     w.reply(1, &rename, 12, "+OK\r\n");
-    assert_eq!(w.read(c), "+OK\r\n", "together again");
+    assert_eq!(w.read(c), "+OK\r\n");
     w.nothing_left();
 }
 
@@ -374,13 +374,16 @@ fn r10_whether_a_command_of_parted_keys_was_executed_is_asked_where_its_record_i
             w.reply(1, &again, 12, "+OK\r\n");
         } else {
             w.redirect(1, &again, Some(at(&b, 1, 1)));
+            w.tick(2);
+            let coordinated = w.take(1);
+            assert!(coordinated.is_cross_shard());
+            w.reply(1, &coordinated, 12, "+OK\r\n");
         }
         w.tick(2);
         let (a_again, b_append) = (w.take(1), w.take(2));
         w.reply(1, &a_again, 13, ":1\r\n");
         w.reply(2, &b_append, 13, ":2\r\n");
-        let first = if executed { "+OK" } else { &format!("-{}", crate::protocol::errors::CROSS_SLOT) };
-        assert_eq!(w.read(c), format!("{first}\r\n:1\r\n:1\r\n:2\r\n"));
+        assert_eq!(w.read(c), "+OK\r\n:1\r\n:1\r\n:2\r\n");
         w.nothing_left();
     }
 }
@@ -424,25 +427,20 @@ fn a_wait_goes_on_at_the_new_owner_and_its_end_with_it() {
 }
 
 #[test]
-fn a_wait_for_keys_that_part_ends() {
+fn a_wait_for_keys_that_part_is_withdrawn_and_goes_on_across_shards() {
     let mut w = World::new();
     let (c, a, b) = (w.client(), key_of(0, 1), key_of(0, 2));
     w.send(c, &["BLPOP", &a, &b, "0"]);
     let got = w.take(0);
     w.redirect(0, &got, Some(at(&b, 2, 9)));
-    assert_eq!(w.read(c), format!("-{}\r\n", crate::protocol::errors::CROSS_SLOT));
-    let gone = w.take(0);
-    assert_eq!(gone.cancels(), Some(CancelHow::Gone));
-    w.send(c, &["PING"]);
-    assert_eq!(w.read(c), "+PONG\r\n");
-    w.redirect(0, &gone, Some(at(&a, 2, 9)));
-    let gone = w.take(1);
-    w.reply(1, &gone, 20, "");
-    w.nothing_left();
+    w.tick(2);
+    assert_eq!(w.read(c), "");
+    assert_eq!(w.take(0).cancels(), Some(CancelHow::Gone));
+    assert!(w.nodes.iter().flat_map(|node| &node.got).any(|got| !got.is_write() && text(got).contains(&b)));
 }
 
 #[test]
-fn a_transaction_follows_its_slots_or_is_aborted_where_they_part() {
+fn a_transaction_follows_its_slots_or_is_coordinated_where_they_part() {
     let mut w = World::new();
     let (c, a, b) = (w.client(), key_of(0, 1), key_of(0, 2));
     let send = |w: &mut World| {
@@ -463,12 +461,10 @@ fn a_transaction_follows_its_slots_or_is_aborted_where_they_part() {
     send(&mut w);
     let exec = w.take(1);
     w.redirect(1, &exec, Some(at(&b, 1, 10)));
-    let read = w.read(c);
-    assert!(read.ends_with("+QUEUED\r\n-EXECABORT Transaction discarded because of: CROSSSLOT Keys in request don't hash to the same slot\r\n"), "{read}");
-    assert_eq!(
-        (w.frontend.core().env.stats().transactions_aborted.get(), w.frontend.core().env.stats().cross_slot.get()),
-        (1, 1)
-    );
+    let again = w.take(1);
+    assert!(again.is_cross_shard() && again.identity() != exec.identity());
+    w.reply(1, &again, 14, "*2\r\n:2\r\n:3\r\n");
+    assert_eq!(w.read(c), "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n:3\r\n");
     w.nothing_left();
 }
 
@@ -661,7 +657,7 @@ fn r15_a_random_key_is_of_a_slot_that_was_wanted_and_absent_only_if_all_slots_ar
 }
 
 #[test]
-fn r15_a_transaction_over_all_keys_fails_when_there_is_a_second_shard() {
+fn r15_a_transaction_over_all_keys_is_coordinated_when_there_is_a_second_shard() {
     let mut w = World::new();
     w.change_catalog(|catalog| {
         catalog.slots = vec![crate::topology::SlotRange { first: 0, last: 16383, owner: ShardId(1), epoch: Epoch(9) }];
@@ -676,8 +672,10 @@ fn r15_a_transaction_over_all_keys_fails_when_there_is_a_second_shard() {
     let gone = Slot::new(16000).unwrap();
     let moved = SlotLocation { slot: gone, epoch: Epoch(10), owner: ShardId(2) };
     w.redirect(0, &exec, Some(moved));
-    let expected = format!("+OK\r\n+QUEUED\r\n-{}\r\n", errors::exec_abort(errors::CROSS_SLOT));
-    assert_eq!(w.read(c), expected);
+    let again = w.take(0);
+    assert!(again.is_cross_shard());
+    w.reply(0, &again, 12, "*1\r\n+OK\r\n");
+    assert_eq!(w.read(c), "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
     w.nothing_left();
 }
 

@@ -51,7 +51,7 @@ fn info_counts_commands_and_their_answers_until_they_are_reset() {
     w.send(c, &["NOSUCH"]);
     w.read(c);
     w.send(c, &["INFO", "commandstats", "errorstats", "stats"]);
-    let info = w.read(c);
+    let info = w.await_reply(c);
     for line in [
         "cmdstat_get:calls=3,usec=0,usec_per_call=0.00,rejected_calls=1,failed_calls=1",
         "errorstat_ERR:count=2",
@@ -63,9 +63,9 @@ fn info_counts_commands_and_their_answers_until_they_are_reset() {
         assert!(info.lines().any(|info| info == line), "{line} is not in\n{info}");
     }
     w.send(c, &["CONFIG", "RESETSTAT"]);
-    w.read(c);
+    w.await_reply(c);
     w.send(c, &["INFO", "commandstats", "errorstats", "stats"]);
-    let info = w.read(c);
+    let info = w.await_reply(c);
     assert!(info.contains("\r\nkeyspace_hits:0\r\n") && !info.contains("cmdstat_get"), "{info}");
     w.nothing_left();
 }

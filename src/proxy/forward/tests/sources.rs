@@ -3,7 +3,6 @@
 use super::*;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::script::{FunctionRecord, LibraryRecord, LookupReply, ScriptFlags, registry_slot};
-use crate::topology::Level;
 
 const LIBRARY_BYTES: usize = 5000;
 
@@ -31,9 +30,8 @@ fn copies(calls: &[(usize, Got)]) -> Vec<usize> {
     calls.iter().map(|(_, got)| got.body.len() / LIBRARY_BYTES).collect()
 }
 
-fn world_at(level: Level) -> (World, ClientId) {
+fn world() -> (World, ClientId) {
     let mut w = World::new();
-    w.change_catalog(|catalog| catalog.level = level);
     w.tick(1);
     let client = w.client();
     w.read_at_leaders(client);
@@ -41,30 +39,27 @@ fn world_at(level: Level) -> (World, ClientId) {
 }
 
 #[test]
-fn a_pipelined_read_carries_its_library_only_behind_a_write_at_level_1() {
+fn a_pipelined_read_carries_no_library() {
     let key = key_of(0, 1);
     let (get, set) = (&["GET", &key][..], &["SET", &key, "v"][..]);
-    for (level, first, expected) in [(1, get, [0; 3]), (1, set, [0, 1, 1]), (2, get, [0; 3]), (2, set, [0; 3])] {
-        let (mut w, client) = world_at(Level(level));
+    for first in [get, set] {
+        let (mut w, client) = world();
         w.send(client, &["SELECT", "1"]);
         w.send(client, first);
         (0..2).for_each(|_| w.send(client, &["FCALL_RO", "f", "1", &key]));
-        assert_eq!(copies(&calls(&mut w)), expected, "{first:?} at level {level}");
+        assert_eq!(copies(&calls(&mut w)), [0; 3], "{first:?}");
     }
 }
 
 #[test]
-fn a_transaction_carries_its_library_once_at_level_1_or_after_a_refusal() {
+fn a_transaction_carries_its_library_once_after_a_refusal() {
     let [a, b] = [0, 1].map(|shard| key_of(shard, 1));
     let (here, across) = (&["FCALL", "f", "1", &a][..], &["FCALL", "f", "2", &a, &b][..]);
     for requests in [&[&["MULTI"], here, here, &["EXEC"]][..], &[&["MULTI"], across, here, &["EXEC"]], &[across]] {
-        let [old, new] = [1, 2].map(|level| {
-            let (mut w, client) = world_at(Level(level));
-            requests.iter().for_each(|words| w.send(client, words));
-            (calls(&mut w), w)
-        });
-        let (first, mut w) = new;
-        assert_eq!([copies(&old.0), copies(&first)], [[1], [0]], "{requests:?}");
+        let (mut w, client) = world();
+        requests.iter().for_each(|words| w.send(client, words));
+        let first = calls(&mut w);
+        assert_eq!(copies(&first), [0], "{requests:?}");
         w.refuse(first[0].0, &first[0].1, RefusalReason::NoSource, None);
         assert_eq!(copies(&calls(&mut w)), [1], "{requests:?}");
     }

@@ -39,8 +39,6 @@ fn split_commands_run_in_parallel_and_are_merged() {
     let expected =
         "-ERR the part of this request for shard b failed: disk on fire; the parts for other shards took effect\r\n";
     assert_eq!(w.read(c), expected);
-    w.send(c, &["RENAME", &a, &b]);
-    assert!(w.read(c).starts_with("-CROSSSLOT "));
     w.nothing_left();
 }
 

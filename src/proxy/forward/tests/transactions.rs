@@ -89,7 +89,7 @@ fn exec_in_the_packet_of_watch_waits_for_the_versions() {
 fn a_watch_that_failed_is_never_taken_for_one_that_did_not() {
     let mut w = World::new();
     let c = w.client();
-    let (k, far) = (key_of(0, 1), key_of(1, 1));
+    let k = key_of(0, 1);
     let (watch, set) = (format!("WATCH {k}"), format!("SET {k} v"));
     w.says(c, &[&watch, "MULTI", &set, "EXEC", "MULTI", &set, "EXEC"]);
     let node = w.only();
@@ -101,41 +101,7 @@ fn a_watch_that_failed_is_never_taken_for_one_that_did_not() {
         "{replies}"
     );
     assert!(replies.ends_with("\r\n+OK\r\n+QUEUED\r\n"), "{replies}");
-    assert_eq!(transaction(&w.take(0)), (vec![], vec![set.clone()]), "the next one has nothing to do with it");
-    let c = w.client();
-    let replies = w.says(c, &[&format!("WATCH {k} {far}"), "MULTI", &set, "EXEC", "UNWATCH"]);
-    assert!(replies.starts_with("-CROSSSLOT "), "{replies}");
-    assert!(replies.contains("\r\n+OK\r\n+QUEUED\r\n-EXECABORT ") && replies.ends_with("\r\n+OK\r\n"), "{replies}");
-    w.says(c, &[&format!("WATCH {k} {far}"), "UNWATCH", "MULTI", &set, "EXEC"]);
-    assert_eq!(transaction(&w.take(0)), (vec![], vec![set]));
-}
-
-#[test]
-fn keys_of_another_shard_break_the_transaction() {
-    let mut w = World::new();
-    let c = w.client();
-    let (k, far) = (key_of(0, 1), key_of(1, 1));
-    let cross = format!("-{}\r\n", crate::protocol::errors::CROSS_SLOT);
-    let abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-    let (get, get_far) = (format!("GET {k}"), format!("GET {far}"));
-    assert_eq!(
-        w.says(c, &["MULTI", &get, &get_far, &get, "EXEC", "PING"]),
-        format!("+OK\r\n+QUEUED\r\n{cross}+QUEUED\r\n{abort}+PONG\r\n")
-    );
-    assert_eq!(w.says(c, &["MULTI", &format!("MGET {k} {far}"), "EXEC"]), format!("+OK\r\n{cross}{abort}"));
-    let replies = w.says(c, &["MULTI", "DBSIZE", "EXEC"]);
-    assert!(
-        replies.starts_with("+OK\r\n-CROSSSLOT 'dbsize' concerns every shard") && replies.ends_with(abort),
-        "{replies}"
-    );
-    // Another shard than the one of a watched key.
-    w.says(c, &[&format!("WATCH {k}")]);
-    let node = w.only();
-    let got = w.take(node);
-    w.reply(node, &got, 11, "*1\r\n:7\r\n");
-    assert_eq!(w.says(c, &["MULTI", &get_far, "EXEC"]), format!("+OK\r\n+OK\r\n{cross}{abort}"));
-    assert_eq!(w.frontend.transaction_bytes(), 0);
-    w.nothing_left();
+    assert_eq!(transaction(&w.take(0)), (vec![], vec![set]), "the next one has nothing to do with it");
 }
 
 #[test]
@@ -150,10 +116,7 @@ fn commands_of_the_connection_are_carried_out_if_the_shard_carried_out_its_own()
     assert_eq!(transaction(&got).1, std::slice::from_ref(&set));
     assert_eq!(w.read(c), "", "the name that comes later waits for the one that comes first");
     w.reply(0, &got, 11, "*1\r\n+OK\r\n");
-    assert_eq!(
-        w.read(c),
-        "*6\r\n+PONG\r\n+OK\r\n+OK\r\n$2\r\nme\r\n-ERR DB index is out of range\r\n+OK\r\n$2\r\nme\r\n"
-    );
+    assert_eq!(w.read(c), "*6\r\n+PONG\r\n+OK\r\n+OK\r\n$2\r\nme\r\n+OK\r\n+OK\r\n$2\r\nme\r\n");
     w.says(c, &["MULTI", &set, "CLIENT SETNAME other", "EXEC", "CLIENT GETNAME"]);
     let got = w.take(0);
     w.reply(0, &got, 12, "*-1\r\n");

@@ -146,7 +146,7 @@ impl Cluster {
         }
         let got = self.connections[at].waiting.remove(0);
         if !self.connections[at].live && got.body.windows(6).any(|word| word == b"MSETNX") {
-            // Should its client be told that its keys have parted, nothing would keep a frame that comes very late from finding
+            // Should it be sent to a coordinator under a new write ID, nothing would keep a frame that comes very late from finding
             // them together again. What came behind it over the same connection is lost with it.
             return self.connections[at].waiting.clear();
         }
@@ -229,15 +229,21 @@ impl Cluster {
                 reply.push_str(known);
                 continue;
             }
-            if let Some(slot) = slots.into_iter().find(foreign) {
+            let is_frozen = |slot: &Slot| (0..2).all(|shard| !self.newest(shard).owned.contains_key(slot));
+            if got.is_cross_shard() && slots.iter().any(is_frozen) {
+                return self.refuse(w, at, got, RefusalReason::Unknown, None);
+            }
+            if let Some(slot) = slots.into_iter().find(foreign).filter(|_| !got.is_cross_shard()) {
                 return self.elsewhere(w, at, got, slot, &state, dice);
             }
             let (keys, token) = keys_of(words);
-            self.log(shard, |state| {
-                for key in keys.iter().filter(|_| token.is_some()) {
-                    state.values.entry(key.clone()).or_default().extend(token.clone());
-                }
-            });
+            for shard in [shard].into_iter().chain(got.is_cross_shard().then_some(1 - shard)) {
+                self.log(shard, |state| {
+                    for key in keys.iter().filter(|key| token.is_some() && state.owned.contains_key(&slot_of(key))) {
+                        state.values.entry(key.clone()).or_default().extend(token.clone());
+                    }
+                });
+            }
             let one = match words[0].as_str() {
                 "MSET" => "+OK\r\n".to_owned(),
                 "MSETNX" => ":1\r\n".to_owned(),
@@ -509,13 +515,6 @@ fn check(output: &str, asked: &[Asked], values: &BTreeMap<String, Vec<String>>, 
             }
             Asked::MSet(keys, token) | Asked::MSetNx(keys, token) => {
                 let answer = line(&mut rest);
-                if matches!(request, Asked::MSetNx(..)) && answer.starts_with("-CROSSSLOT") {
-                    for key in keys {
-                        let found = values.get(key).is_some_and(|tokens| tokens.contains(token));
-                        assert!(!found, "seed {seed}: {request:?} was refused and is there");
-                    }
-                    continue;
-                }
                 assert!(answer == "+OK" || answer == ":1", "seed {seed}: {answer} to {request:?}");
                 keys.iter().for_each(|key| written.entry(key).or_default().push(token));
             }

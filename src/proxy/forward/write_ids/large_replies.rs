@@ -3,7 +3,7 @@
 //! Each write acknowledges the earlier ones with its `low`, but a shard may get no next write. So the proxy cancels the answered write,
 //! which has no effect except that it carries the current `low` too.
 //!
-//! From feature level 6 on, too many replies pause a shard's writes. A paused write holds back `low`, so the replies above it are
+//! Too many replies pause a shard's writes. A paused write holds back `low`, so the replies above it are
 //! acknowledged one by one.
 
 use std::collections::BTreeMap;

@@ -105,7 +105,7 @@ pub fn may_stop(world: &World, node: usize) -> bool {
         let report = |node: usize| {
             let running = world.members[node].running.as_ref().filter(|_| !world.members[node].paused)?;
             let (now, wall) = world.node_now(node);
-            Some(replica_report(running.replica(shard.id)?, Some(&world.catalog), None, now, wall))
+            Some(replica_report(running.replica(shard.id)?, Some(&world.catalog), now, wall))
         };
         let Some(leader) = world.leader(shard.id).and_then(report) else { return false };
         let others = shard.replicas.iter().filter(|replica| replica.node != world.members[node].name);

@@ -252,7 +252,7 @@ impl CommandSpec {
         self
     }
 
-    /// Sets the feature level of a command added after the first release; see [`Level`].
+    /// Sets the feature level from which a command exists; see [`Level`].
     const fn level(mut self, level: Level) -> Self {
         self.level = level;
         self

@@ -80,9 +80,9 @@ const FLAG_IDENTITY: u8 = 128;
 const WRITE_TRANSACTION: u8 = FLAG_WRITE | FLAG_TRANSACTION;
 const WRITE_SPLIT: u8 = FLAG_WRITE | FLAG_SPLIT;
 const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
-/// A flag in the read level's byte: a selection follows, before the write ID. Requires feature level 1.
+/// A flag in the read level's byte: a selection follows, before the write ID.
 const SELECTS: u8 = 8;
-/// A flag in the same byte: a guard follows the write ID. Requires feature level 2.
+/// A flag in the same byte: a guard follows the write ID.
 const GUARDED: u8 = 4;
 const GUARD_BYTES: usize = 8;
 /// Marks a blocking command. Shares its field with the cancel reason.

@@ -58,22 +58,22 @@ pub enum Kind {
     Catalog = 34,
     /// Proxy to node, after the welcome and after each change: JSON [`ProxyReport`](super::control::ProxyReport).
     Proxy = 35,
-    /// Proxy to node and back (feature level 1): `u64 number`, then a [memory](crate::protocol::reports::memory) request or response.
+    /// Proxy to node and back: `u64 number`, then a [memory](crate::protocol::reports::memory) request or response.
     Memory = 36,
-    /// Proxy to node and back (feature level 1): [pub/sub](super::pubsub).
+    /// Proxy to node and back: [pub/sub](super::pubsub).
     Messages = 37,
-    /// Proxy to node (feature level 1): empty. The response is the [roster](super::roster), as JSON.
+    /// Proxy to node: empty. The response is the [roster](super::roster), as JSON.
     Roster = 39,
-    /// Proxy to node and back (feature level 1): `u64 id`, then a request to a [queue without a majority](super::orphan), or its response.
+    /// Proxy to node and back: `u64 id`, then a request to a [queue without a majority](super::orphan), or its response.
     Orphan = 40,
-    /// Proxy to node (feature level 1): a `u64` that is 1 if no other report follows soon, then a JSON
+    /// Proxy to node: a `u64` that is 1 if no other report follows soon, then a JSON
     /// [`LoadReport`](crate::protocol::reports::measures::LoadReport).
     Load = 41,
-    /// Proxy to node and back (feature level 4): a [`CLIENT` request](super::clients) for other proxies, or an answer.
+    /// Proxy to node and back: a [`CLIENT` request](super::clients) for other proxies, or an answer.
     Clients = 42,
-    /// Proxy to node (feature level 5): empty. The response is a JSON list with the nodes that each other live proxy lacks.
+    /// Proxy to node: empty. The response is a JSON list with the nodes that each other live proxy lacks.
     Reach = 43,
-    /// Proxy to node and back (feature level 6): a [message](crate::protocol::search::ListMessage) about the list of indexes.
+    /// Proxy to node and back: a [message](crate::protocol::search::ListMessage) about the list of indexes.
     Indexes = 44,
     /// Node to node: one message of one Raft group (`consensus::codec`).
     Raft = 48,
@@ -83,30 +83,30 @@ pub enum Kind {
     Clock = 50,
     /// Node to node: one [slot migration](super::migration) message.
     Move = 51,
-    /// Node to node (feature level 1): one byte that describes the sender's free disk space, then its name.
+    /// Node to node: one byte that describes the sender's free disk space, then its name.
     Room = 52,
-    /// Node to node (feature level 1), sent first: `u64 replica | u64 term | u64 index` for each of the receiver's replicas that the
+    /// Node to node, sent first: `u64 replica | u64 term | u64 index` for each of the receiver's replicas that the
     /// sender led.
     Acknowledged = 53,
-    /// Node to node (feature level 1): a byte that is 1 if more follows, then a fragment of a long Raft message. Others may interleave.
+    /// Node to node: a byte that is 1 if more follows, then a fragment of a long Raft message. Others may interleave.
     LongRaft = 54,
-    /// Node to node (feature level 1): `u64 shard`, then the keys that were read there (`keyspace::eviction`).
+    /// Node to node: `u64 shard`, then the keys that were read there (`keyspace::eviction`).
     Reads = 55,
-    /// Follower to leader (feature level 1), the eviction target: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
+    /// Follower to leader, the eviction target: `u64 shard | u64 bytes to evict | u64 bytes held | u64 index`.
     /// A cache that waits for a snapshot sends `u64 shard | u64 bytes` instead, which is the size that it has room for.
     /// It is repeated to the current leader at each tick, so it also holds during the transfer and after an election.
     EvictionTarget = 56,
-    /// Node to node (feature level 1): one two-phase commit message of a [cross-shard transaction](super::txn).
+    /// Node to node: one two-phase commit message of a [cross-shard transaction](super::txn).
     CrossShard = 57,
-    /// Node to node (feature level 4): any number of [term checks](super::term_check).
+    /// Node to node: any number of [term checks](super::term_check).
     TermChecks = 58,
-    /// Node to node (feature level 6): the sender's [offer](super::offer) of memory, then its name.
+    /// Node to node: the sender's [offer](super::offer) of memory, then its name.
     Offer = 59,
     /// Operator or node to node: `u64 id`, then a JSON request.
     Control = 64,
     /// The response to `Control`: `u64 id`, then JSON.
     ControlReply = 65,
-    /// Operator to node and back (feature level 1), on a dedicated connection: a [backup](super::backup) request or response.
+    /// Operator to node and back, on a dedicated connection: a [backup](super::backup) request or response.
     Backup = 70,
 }
 

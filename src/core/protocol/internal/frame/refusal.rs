@@ -34,11 +34,11 @@ pub enum RefusalReason {
     Forgotten = 12,
     /// The blocked client was presumed gone while no proxy held its request. It received nothing and must block again.
     Cancelled = 13,
-    /// The shard's disks are nearly full. Requires feature level 1.
+    /// The shard's disks are nearly full.
     DiskFull = 14,
-    /// The replica lacks the script's source, so the call must be resent with it. Requires feature level 1.
+    /// The replica lacks the script's source, so the call must be resent with it.
     NoSource = 15,
-    /// The node has a reply backlog for this proxy, or spent its turn on expensive reads. This and later reasons need feature level 2.
+    /// The node has a reply backlog for this proxy, or spent its turn on expensive reads.
     Backpressure = 16,
     /// The deadline passed while the request waited for locks.
     Locked = 17,
@@ -50,7 +50,7 @@ pub enum RefusalReason {
     SlotMoving = 20,
     /// The deadline would pass before the transactions that wait for the same slots are done.
     Shed = 21,
-    /// The request is too long for the free memory of a node. Requires feature level 6.
+    /// The request is too long for the free memory of a node.
     TooLong = 22,
 }
 

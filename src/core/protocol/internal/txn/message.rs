@@ -69,7 +69,7 @@ wire_enum! {
         /// Participant: there is not enough disk space to take a lock.
         DiskFull { name: LockName } = 9,
         /// Participant: these slots of the request are not served here, or have been blocked for long. `moved` lists the known
-        /// [locations](SlotLocation) of the former. This and later messages need feature level 2.
+        /// [locations](SlotLocation) of the former.
         Stuck { name: LockName, slots: SlotList<'a>, moved: &'a [u8] } = 10,
         /// Either: slow commands delay this transaction, so deadlines are suspended.
         Delayed { name: LockName } = 11,

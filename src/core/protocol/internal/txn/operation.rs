@@ -55,9 +55,9 @@ wire_enum! {
         Hosted { reply: &'a [u8], changes: &'a [u8] } = 5,
         /// Not executed, because earlier operations exceeded the available memory.
         NoRoom = 6,
-        /// With this operation or an earlier one, the lock's operations have exceeded a limit. Requires feature level 4.
+        /// With this operation or an earlier one, the lock's operations have exceeded a limit.
         Exceeds { limit: Excess } = 7,
-        /// This operation or an earlier one has panicked. Requires feature level 4.
+        /// This operation or an earlier one has panicked.
         Failed = 8,
         /// A page of [`ScannedKey`]s in cursor order, and the cursor at which it ends: `u64::MAX` after the last slot.
         Scanned { next: u64, keys: &'a [u8] } = 16,

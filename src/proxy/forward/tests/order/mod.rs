@@ -58,7 +58,7 @@ fn a_request_waits_for_other_slots_unless_the_pipeline_exceeds_the_limit() {
         ("4", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a", &[5]),
         ("4", "DEL @a; DEL @a; DEL @a; DEL @a; DEL @b", &[5]),
         ("5", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a", &[1; 5]),
-        ("all", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a; DEL @b", &[1; 6]),
+        ("all", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a", &[1; 5]),
         ("1", "DEL @a; DEL @b", &[2]),
         ("1", "DEL @a; DEL @b; CLIENT ORDER all; DEL @a; DEL @b", &[2, 1, 1]),
     ] {
