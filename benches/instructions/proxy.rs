@@ -9,7 +9,7 @@ use pontoon::protocol::outage::OutageErrors;
 use pontoon::protocol::resp::request::{Limits, parse_first};
 use pontoon::proxy::clients::{Outbox, SLICES_MAX, Session};
 use pontoon::proxy::process::{
-    HealthTimes, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
+    HealthTimes, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
 };
 use pontoon::topology::SessionId;
 
@@ -19,7 +19,7 @@ pub fn settings() -> Settings {
     Settings {
         limits: WorkerLimits::default(),
         request_limits: Limits::default(),
-        order: OrderLimit::DEFAULT,
+        order: None,
         outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,

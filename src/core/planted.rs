@@ -604,6 +604,10 @@ bugs! {
     TopicsExceedNode,
     /// A deferred message is sent although an earlier write of its client is unanswered.
     MessageOvertakesWrite,
+/// At order limit `all`, a write is sent although an earlier message of its client is unanswered.
+WriteOvertakesMessage,
+/// At order limit `all`, commands over several keys are split.
+CommandSplit,
     /// A client's deferred messages are sent together although they use the lanes of different sharded channels.
     ShardedMessagesRace,
     /// At the order limit `all`, a deferred message is sent although a request before it has failed.

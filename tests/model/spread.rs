@@ -29,7 +29,7 @@ use pontoon::protocol::resp::request::Limits;
 use pontoon::proxy::clients::{Action, SLICES_MAX};
 use pontoon::proxy::frontend::RaftFrontend as Proxy;
 use pontoon::proxy::process::{
-    HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
+    HealthTimes, NodeIndex, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits, WorkerStats,
 };
 use pontoon::topology::{
     Catalog, ClusterId, Incarnation, Level, LogTime, NodeName, Release, ReplicaId, Revision, SessionId, ShardId,
@@ -348,7 +348,7 @@ fn new_proxy(proxy: usize, catalog: &Catalog) -> Proxy {
     let settings = Settings {
         limits: WorkerLimits::default(),
         request_limits: Limits::default(),
-        order: OrderLimit::DEFAULT,
+        order: None,
         outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,

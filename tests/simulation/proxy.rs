@@ -12,8 +12,8 @@ use pontoon::proxy::clients::{Action, Outbox, SLICES_MAX, Session};
 use pontoon::proxy::frontend::RaftFrontend;
 use pontoon::proxy::leaders::LinkError;
 use pontoon::proxy::process::{
-    ClientId, ClientRef, HealthTimes, NodeIndex, OrderLimit, Process, ServerState, ServerStats, Settings, Shared,
-    WorkerLimits, WorkerStats,
+    ClientId, ClientRef, HealthTimes, NodeIndex, Process, ServerState, ServerStats, Settings, Shared, WorkerLimits,
+    WorkerStats,
 };
 use pontoon::proxy::routing::TickRate;
 use pontoon::topology::{LogTime, SessionId};
@@ -109,7 +109,7 @@ impl World {
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
-            order: OrderLimit::DEFAULT,
+            order: None,
             outage_errors: OutageErrors::default(),
             health: HealthTimes::default(),
             zone,

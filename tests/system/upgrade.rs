@@ -59,6 +59,11 @@ fn the_latest_release_is_upgraded_and_gets_disk_under_load_without_a_client_erro
             assert_eq!(pipe.query(&mut client), Ok((round, 1, (list.clone(), round))));
         }
     };
+    let (mut follows, mut chooses) = (cluster.connect_to(1), cluster.connect_to(1));
+    let order_of = |client: &mut redis::Connection| redis::cmd("CLIENT").arg("ORDER").query::<String>(client).unwrap();
+    redis::cmd("CLIENT").arg(&["ORDER", "4"]).exec(&mut chooses).unwrap();
+    redis::cmd("DBSIZE").exec(&mut follows).unwrap();
+    assert_eq!(order_of(&mut follows), "4", "a rolling upgrade keeps its rate");
     let (stop_old, stop_new) = (AtomicBool::new(false), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let _stop = [Stop(&stop_old), Stop(&stop_new)];
@@ -82,6 +87,7 @@ fn the_latest_release_is_upgraded_and_gets_disk_under_load_without_a_client_erro
             let (finished, text) = run(&cluster, &["upgrade", "--finish"]);
             if finished { Ok(()) } else { Err(text) }
         });
+        assert_eq!([&mut follows, &mut chooses].map(order_of), ["all", "4"]);
         let file = ConfigFile::of(&cluster, 3, &[("a", &[1, 2, 3]), ("b", &[2, 3, 1])]);
         ConfigFile { memory: "[memory]\nlimit = '1mb'\ndisk = '1gb'\n", ..file }.save(&cluster);
         await_stored(&cluster, 10_000_000);

@@ -57,9 +57,10 @@ pub struct ClientFlags {
     /// Default read level, which a connection can override: strong, session or any
     #[arg(long, env = "PONTOON_READS", default_value = ReadLevel::default().name(), value_parser = read_level)]
     reads: ReadLevel,
-    /// Longest pipeline that keeps its order across shards, which a connection can override: 1 to 1024 requests, or all
-    #[arg(long, env = "PONTOON_ORDER", value_name = "REQUESTS", default_value_t = OrderLimit::DEFAULT)]
-    order: OrderLimit,
+    /// Longest pipeline that keeps its order across shards, which a connection can override: 1 to 1024 requests, or all. With a number,
+    /// commands over several shards are not atomic [default: all]
+    #[arg(long, env = "PONTOON_ORDER", value_name = "REQUESTS")]
+    order: Option<OrderLimit>,
     /// How Redis clients learn that a shard did not answer in time
     #[arg(long, env = "PONTOON_OUTAGE_ERRORS", value_name = "STYLE", value_enum, default_value_t)]
     outage_errors: OutageErrors,

@@ -46,6 +46,8 @@ gates! {
         READ_COUNTS_FROM,
         /// Replicas report their reads under every eviction policy, and `OBJECT IDLETIME` fails in a logged script.
         IDLE_TIMES_FROM,
+        /// A proxy without `--order` keeps the order of every pipeline. Below this level, a rolling upgrade keeps its rate.
+        ORDERED_BY_DEFAULT_FROM,
     }
 }
 

@@ -24,8 +24,9 @@ pub struct Session {
     reads_at_start: ReadLevel,
     /// Whether `READONLY` lets its reads fall back to a weaker level during an outage.
     falls_back: bool,
-    order: OrderLimit,
-    order_at_start: OrderLimit,
+    /// What `CLIENT ORDER` has set.
+    chosen_order: Option<OrderLimit>,
+    default_order: OrderLimit,
     role: PortRole,
     /// Whether it is on another machine, and has presented no certificate.
     is_stranger: bool,
@@ -86,8 +87,8 @@ impl Session {
             reads,
             reads_at_start: reads,
             falls_back: false,
-            order: OrderLimit::OFF,
-            order_at_start: OrderLimit::OFF,
+            chosen_order: None,
+            default_order: OrderLimit::OFF,
             role: PortRole::Master,
             is_stranger: false,
             is_import_source: false,
@@ -152,18 +153,17 @@ impl Session {
         self.reads
     }
 
-    pub const fn order(&self) -> OrderLimit {
-        self.order
+    pub fn order(&self) -> OrderLimit {
+        self.chosen_order.unwrap_or(self.default_order)
     }
 
     pub const fn set_order(&mut self, order: OrderLimit) {
-        self.order = order;
+        self.chosen_order = Some(order);
     }
 
-    /// Sets the order limit, and makes it the one that `RESET` restores.
-    pub(crate) const fn start_with_order(&mut self, order: OrderLimit) {
-        self.order = order;
-        self.order_at_start = order;
+    /// Sets the order limit that applies unless the client chooses one.
+    pub(crate) const fn set_default_order(&mut self, order: OrderLimit) {
+        self.default_order = order;
     }
 
     /// The effective read level: a read must not be older than the client's watched keys (docs/internals/consistency.md: floors, R3).
@@ -458,7 +458,7 @@ impl Session {
         self.database = 0;
         self.replies = Replies::On;
         self.set_reads(self.reads_at_start);
-        self.order = self.order_at_start;
+        self.chosen_order = None;
         self.is_import_source = false;
         self.is_monitor = false;
         self.set_seat(None);

@@ -2,8 +2,9 @@
 //! commands that wait for nodes.
 
 use super::all_keys::{self, AllKeys, COUNT_DEADLINE};
+use super::request::PendingKind;
 use super::{RaftShards, Router};
-use crate::protocol::command::{CommandId, CommandSpec, Merge, blocking_timeout};
+use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, blocking_timeout, by_id};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::identity::CancelHow;
@@ -13,6 +14,7 @@ use crate::proxy::clients::{Acceptance, Deadline, RequestKey};
 use crate::proxy::leaders::{MemoryPoll, Nodes, memory, roster};
 use crate::proxy::process::{ClientId, MemoryRequest};
 use crate::proxy::routing::{CursorRanges, Destination, KeyLocation, Merged, Scatter, ShardMap, parse_cursor};
+use crate::proxy::routing::{calls_for_split, make_parent, resend_in_parts};
 use crate::topology::Level;
 use crate::topology::slot::{CURSOR_SLOT_SHIFT, Slot};
 
@@ -37,6 +39,36 @@ impl CursorRanges for RaftShards {
     fn resume_at(&self, _: u64, returned: u64) -> Option<u64> {
         Some(returned)
     }
+}
+
+/// Sees the reply to an awaited command. If that can be split, and a coordinator could not execute it whole, sends its parts, and
+/// returns `true`.
+pub fn split_if_refused(router: &mut Router, key: RequestKey, reply: &[u8]) -> bool {
+    let request = &router.core.requests[key];
+    if request.backend.kind != (PendingKind::CrossShard { is_transaction: false }) {
+        return false;
+    }
+    if is_flush(request.command.id()) {
+        router.core.env.server_state().indexes.poll_soon();
+    }
+    let Some(spec) = by_id(request.command.id()).filter(|spec| is_error(reply) && calls_for_split(spec, reply)) else {
+        return false;
+    };
+    match spec.route {
+        Route::Split(merge) => resend_in_parts(router, key, merge),
+        Route::EveryShard(merge) => {
+            let all_keys = AllKeys::new(spec, request.body(), request.deadline);
+            make_parent(router, key, Scatter::new(merge, true));
+            router.core.requests[key].backend.all_keys = Some(Box::new(all_keys));
+            router.enqueue_round(key);
+            true
+        }
+        _ => false,
+    }
+}
+
+const fn is_flush(command: CommandId) -> bool {
+    matches!(command, CommandId::FlushAll | CommandId::FlushDb)
 }
 
 impl Router {
@@ -102,6 +134,14 @@ impl Router {
         if self.backend.has_misplaced_of(&mut self.core, id, Slot::all()) {
             return self.core.clients.postpone(id);
         }
+        if is_flush(spec.id) && self.coordinates_all_keys() && self.core.clients[id].session.is_atomic(true) {
+            let Some(location) = Slot::all().next().and_then(|slot| self.backend.locate_slot(slot)) else {
+                return self.refuse_without_owner(id);
+            };
+            let request = self.prepare(id, spec, args.bytes(), None);
+            self.enqueue_alone(request, Destination::Coordinator(location));
+            return Acceptance::Accepted;
+        }
         let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
         let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
         let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
@@ -144,7 +184,7 @@ impl Router {
     /// Merges the replies to the parts of a request, without those that only located a slot.
     pub fn finish_parts(&mut self, parent: RequestKey) -> Merged {
         let left = self.core.requests[parent].backend.all_keys.as_ref().map_or(0, |all_keys| all_keys.slots_left());
-        if matches!(self.core.requests[parent].command.id(), CommandId::FlushAll | CommandId::FlushDb) {
+        if is_flush(self.core.requests[parent].command.id()) {
             self.core.env.server_state().indexes.poll_soon();
         }
         let mut merged = self.merge_parts(parent, |part| !part.backend.probe || is_error(part.body()));

@@ -33,6 +33,7 @@ mod target;
 mod tests;
 mod write_ids;
 
+pub use self::accept::split_if_refused;
 pub use self::all_keys::AllKeys;
 pub use self::blocked::move_grant;
 pub use self::reply_memory::room_for;
@@ -55,10 +56,11 @@ use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Outbox, RequestKey, State};
 use crate::proxy::leaders::{AT_REST_AFTER, Connections, InFlight, LinkError, NodeContext, Nodes, memory, roster};
 use crate::proxy::process::{
-    ClientId, ClientRef, NodeIndex, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
+    ClientId, ClientRef, NodeIndex, OrderLimit, ServerStats, Settings, ShardIndex, WaitedFor, WorkerStats,
 };
 use crate::proxy::routing::{Backend, BackendStats, ShardMap, SplitPlan, TickRate};
 use crate::random::Random;
+use crate::topology::gates::ORDERED_BY_DEFAULT_FROM;
 use crate::topology::{Level, ShardName, Slot, Spread};
 
 /// A timeout that is due within this time gets an extra tick.
@@ -150,6 +152,11 @@ impl ShardMap for RaftShards {
 
     fn enabled_level(&self) -> Level {
         self.nodes.enabled_level()
+    }
+
+    fn default_order(&self) -> OrderLimit {
+        let is_upgrading = self.nodes.catalog.as_ref().is_some_and(|catalog| catalog.level < ORDERED_BY_DEFAULT_FROM);
+        if is_upgrading { OrderLimit::SHORT } else { OrderLimit::ALL }
     }
 
     #[inline]

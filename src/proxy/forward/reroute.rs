@@ -21,7 +21,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
-use crate::proxy::clients::{RequestKey, State};
+use crate::proxy::clients::{RequestKey, Session, State};
 use crate::proxy::leaders::Standing;
 use crate::proxy::process::{ClientId, Outcome, ShardIndex};
 use crate::topology::Slot;
@@ -256,7 +256,7 @@ impl RaftShards {
             Reroute::Shard(first)
         } else if request.backend.read.logging == Logging::Yes && request.backend.outcome_unknown {
             Reroute::Record(first)
-        } else if can_split(request) {
+        } else if can_split(request, &core.clients[request.client].session) {
             Reroute::Pieces
         } else if request.write && request.backend.outcome_unknown {
             Reroute::Record(first)
@@ -310,15 +310,17 @@ impl RaftShards {
     }
 }
 
-/// Whether a request can be split by the shards of its keys.
-fn can_split(request: &Request) -> bool {
+/// Whether a request can be split by the shards of its keys. A write that was sent whole has only one write ID, and stays atomic.
+fn can_split(request: &Request, session: &Session) -> bool {
     match request.backend.kind {
         PendingKind::Split(_) => return true,
         PendingKind::Transaction => return false,
+        _ if request.is_atomic_read(session) => return false,
         _ => {}
     }
     let mut spans = Vec::new();
-    let is_split = |args: Args<'_>| resolve(args).is_ok_and(|spec| matches!(spec.route, Route::Split(_)));
+    let is_split =
+        |args: Args<'_>| resolve(args).is_ok_and(|spec| matches!(spec.route, Route::Split(_)) && !spec.is_write());
     parse_array(request.body(), &mut spans).is_ok() && is_split(Args::new(request.body(), &spans))
 }
 

@@ -51,6 +51,11 @@ pub trait FeatureSet<B: Backend>: Debug {
         args: Args<'_>,
     ) -> Result<(), Acceptance>;
 
+    /// Sees the reply to a request that its client has waited for. Returns whether the request is sent again in another way.
+    fn takes_back(&mut self, _router: &mut Router<B>, _key: RequestKey, _reply: &[u8]) -> bool {
+        false
+    }
+
     /// Merges the replies once all parts of a request are answered. Returns `None` if the request goes on, or is answered in another way.
     fn gather(&mut self, router: &mut Router<B>, parent: RequestKey) -> Option<Merged> {
         Some(router.merge_parts(parent, |_| true))

@@ -50,7 +50,7 @@ impl<B: BackendFeatures> Frontend<B> {
         self.router.core.env.stats().connections_taken.add(1);
         self.router.core.env.stats().connections.set(self.client_count() as u64 + 1);
         let core = &mut self.router.core;
-        session.start_with_order(core.env.settings().order);
+        session.set_default_order(core.env.settings().order.unwrap_or_else(|| self.router.backend.default_order()));
         session.set_stranger(address.is_some_and(|address| Origin::of(address.ip()) == Origin::Remote));
         let client = Client::new(session, self.router.backend.new_client(), core.env.now());
 
@@ -385,7 +385,7 @@ impl<B: BackendFeatures> Frontend<B> {
         } else if B::RETRIES {
             core.clients[id].stop_waiting();
         }
-        self.router.end_ordering(id, parsed > 0);
+        self.router.end_ordering(id, parsed);
         self.router.backend.end_intake(&mut self.router.core, id);
         self.deliver_answers();
         parsed

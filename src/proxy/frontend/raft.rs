@@ -17,10 +17,10 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
 use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
-use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for};
+use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for, split_if_refused};
 use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
-use crate::proxy::routing::{Merged, Router, TickRate};
+use crate::proxy::routing::{Merged, Router, ShardMap, TickRate};
 use crate::topology::Level;
 use crate::topology::{Catalog, NodeName};
 
@@ -113,6 +113,10 @@ impl FeatureSet<RaftShards> for RaftFeatures {
             CommandId::Info => router.await_memory(id, spec, args),
             _ => self.pubsub.await_earlier_messages(router, id, spec),
         }
+    }
+
+    fn takes_back(&mut self, router: &mut Router<RaftShards>, key: RequestKey, reply: &[u8]) -> bool {
+        split_if_refused(router, key, reply)
     }
 
     fn gather(&mut self, router: &mut Router<RaftShards>, parent: RequestKey) -> Option<Merged> {
@@ -218,7 +222,14 @@ impl Frontend<RaftShards> {
 
     /// Adopts a catalog if it is newer. It need not come from a node.
     pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
+        let old_order = self.router.backend.default_order();
         if self.with_nodes(|nodes, cx| nodes.adopt_catalog(cx, catalog)) {
+            let (order, core) = (self.router.backend.default_order(), &mut self.router.core);
+            if order != old_order && core.env.settings().order.is_none() {
+                for id in core.clients.select(|_| true) {
+                    core.clients[id].session.set_default_order(order);
+                }
+            }
             self.router.core.env.server_state().adopt_events(&catalog.events);
             self.follow_users(catalog.version, catalog.level, || catalog.users());
             self.router.core.clients.wake_postponed();

@@ -26,7 +26,11 @@ impl<B: BackendFeatures> Frontend<B> {
             "a request is answered once"
         );
         match self.router.core.requests[key].answer {
-            Answer::Plain if self.router.core.requests[key].delivery.awaited => self.conclude(key, body, large),
+            Answer::Plain if self.router.core.requests[key].delivery.awaited => {
+                if !self.features.takes_back(&mut self.router, key, large.as_deref().unwrap_or(body)) {
+                    self.conclude(key, body, large);
+                }
+            }
             Answer::Plain => self.deliver(key, body, large),
             Answer::Part(parent) => {
                 if is_error(body) && !self.router.core.requests[parent].scatter_mut().tolerates_errors() {

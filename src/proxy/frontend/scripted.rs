@@ -137,7 +137,7 @@ pub fn parts(limits: crate::proxy::process::WorkerLimits) -> (Settings, super::S
     let settings = Settings {
         limits,
         request_limits: crate::protocol::resp::request::Limits::default(),
-        order: OrderLimit::OFF,
+        order: Some(OrderLimit::OFF),
         outage_errors: OutageErrors::default(),
         health: crate::proxy::process::HealthTimes::default(),
         zone: None,

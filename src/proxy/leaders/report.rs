@@ -16,7 +16,7 @@ use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::outage::OutageErrors;
 use crate::protocol::reports::tls::TlsReport;
 use crate::protocol::reports::users::UsersReport;
-use crate::proxy::process::{Env, NodeIndex, OrderLimit, Process, ServerState, Settings};
+use crate::proxy::process::{Env, NodeIndex, Process, ServerState, Settings};
 use crate::topology::gates::ONE_MASTER_FROM;
 use crate::topology::{Catalog, Level, NodeName, Release};
 
@@ -78,7 +78,7 @@ impl Reporter<'_> {
             offered_level: Some(self.enabled_level),
             lacks: self.last.lacks.clone(),
             zone: self.settings.zone.clone(),
-            order: (self.settings.order != OrderLimit::DEFAULT).then(|| self.settings.order.to_string()),
+            order: self.settings.order.map(|order| order.to_string()),
             outage_errors: Some(self.settings.outage_errors).filter(|style| *style != OutageErrors::default()),
             release: Release::own(),
         };

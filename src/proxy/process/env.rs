@@ -101,8 +101,8 @@ pub struct Settings {
     /// Limits on clients, queues and timeouts.
     pub limits: WorkerLimits,
     pub request_limits: Limits,
-    /// The order limit that connections start with.
-    pub order: OrderLimit,
+    /// The order limit of connections that choose none. If this is `None`, the backend decides.
+    pub order: Option<OrderLimit>,
     pub outage_errors: OutageErrors,
     /// The timeouts that determine a node's health.
     pub health: HealthTimes,

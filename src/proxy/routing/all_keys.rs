@@ -12,7 +12,7 @@ use crate::proxy::process::ClientId;
 
 impl<B: Backend> Router<B> {
     /// Whether there are several shards, which can coordinate such requests.
-    pub(super) fn coordinates_all_keys(&self) -> bool {
+    pub fn coordinates_all_keys(&self) -> bool {
         B::COORDINATES && self.backend.forwards_calls()
     }
 

@@ -13,7 +13,7 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Core, Misplaced, Request, RequestKey};
-use crate::proxy::process::{ClientId, NodeIndex, ServerStats, Settings, ShardIndex, WorkerStats};
+use crate::proxy::process::{ClientId, NodeIndex, OrderLimit, ServerStats, Settings, ShardIndex, WorkerStats};
 use crate::topology::{Level, Selection, ShardName, Slot, Spread};
 
 /// How often a worker needs a tick, from the most to the least frequent.
@@ -92,6 +92,11 @@ pub trait ShardMap {
     /// The feature level that requests from a proxy to its shards may use. Only Pontoon's nodes have one above the first.
     fn enabled_level(&self) -> Level {
         Level::FIRST
+    }
+
+    /// The order limit of a proxy without `--order`.
+    fn default_order(&self) -> OrderLimit {
+        OrderLimit::ALL
     }
 
     /// Looks up the command of a request. Fails if it is unknown or has the wrong number of arguments.

@@ -81,7 +81,7 @@ impl<B: Backend> Router<B> {
         }
     }
 
-    pub(super) fn enqueue_alone(&mut self, key: RequestKey, destination: Destination) {
+    pub fn enqueue_alone(&mut self, key: RequestKey, destination: Destination) {
         match destination {
             Destination::Shard(location) => self.enqueue(key, location),
             Destination::Coordinator(location) => {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::backend::Backend;
+use super::order::atomic::{keeps_whole, prefer_round};
 use super::router::Router;
 use super::scatter::{Scatter, SplitPlan};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of};
@@ -24,6 +25,26 @@ pub struct KeyLocation {
     pub slot: Option<Slot>,
     /// Whether its keys are in more than one slot.
     pub is_multi_slot: bool,
+}
+
+/// Dispatches the parts of a split command.
+pub(super) fn send_parts<B: Backend>(
+    router: &mut Router<B>,
+    parent: RequestKey,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    plan: SplitPlan,
+) {
+    let merge = router.core.requests[parent].scatter_mut().merge;
+    for index in 0..plan.parts.len() {
+        let part = router.allocate_part(parent, spec);
+        B::fill_part(&mut router.core.requests[part], args, &plan, index, merge);
+    }
+    router.core.requests[parent].scatter_mut().part_of_key = plan.part_of_key;
+    for (index, location) in plan.parts.into_iter().enumerate() {
+        let part = router.core.requests[parent].scatter_mut().parts[index];
+        router.enqueue(part, location);
+    }
 }
 
 impl<B: Backend> Router<B> {
@@ -118,6 +139,11 @@ impl<B: Backend> Router<B> {
         if merge == Merge::Concatenate {
             return self.split_by_key(id, spec, args);
         }
+        if keeps_whole(self, id, spec, args) {
+            return prefer_round(self, id, spec, args)
+                .err()
+                .unwrap_or_else(|| self.send_to_shard(id, spec, args, large));
+        }
         let database = self.selection(id).database;
         let Some(plan) = SplitPlan::new(spec, args, database, |slot| self.backend.owner(slot)) else {
             return self.refuse_without_owner(id);
@@ -137,15 +163,7 @@ impl<B: Backend> Router<B> {
             return Acceptance::Accepted;
         }
         let parent = self.allocate_parent(id, spec, args.bytes().len(), Scatter::new(merge, spec.is_write()));
-        for index in 0..plan.parts.len() {
-            let part = self.allocate_part(parent, spec);
-            B::fill_part(&mut self.core.requests[part], args, &plan, index, merge);
-        }
-        self.core.requests[parent].scatter_mut().part_of_key = plan.part_of_key;
-        for (index, location) in plan.parts.into_iter().enumerate() {
-            let part = self.core.requests[parent].scatter_mut().parts[index];
-            self.enqueue(part, location);
-        }
+        send_parts(self, parent, spec, args, plan);
         Acceptance::Accepted
     }
 

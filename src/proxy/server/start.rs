@@ -118,7 +118,7 @@ pub struct ProxyOptions {
     pub workers: usize,
     /// The default read level of a connection.
     pub reads: ReadLevel,
-    pub order: OrderLimit,
+    pub order: Option<OrderLimit>,
     pub outage_errors: OutageErrors,
     /// Reads prefer replicas in this zone.
     pub zone: Option<String>,
@@ -158,7 +158,7 @@ impl ProxyOptions {
             admin_listen: None,
             workers: Cpus::detect(None).available,
             reads: ReadLevel::default(),
-            order: OrderLimit::DEFAULT,
+            order: None,
             outage_errors: OutageErrors::default(),
             zone: None,
             process: "proxy".to_owned(),

@@ -339,14 +339,25 @@ impl ImportJob {
         if self.args.merge && self.has_state() { lock(&self.kept).add(database, name, KEPT_REASON) } else { Ok(()) }
     }
 
-    /// Connects. A run that holds databases tells the cluster that it is the importer, unless the feature level is too low for that.
+    /// Connects. The cluster need not order a bulk load, and a run that holds databases tells it that it is the importer. It may know
+    /// neither command at its feature level, and the user may lack the right to the first.
     fn connect(&self, server: &Endpoint) -> Result<RespConnection> {
         let mut connection = server.connect()?;
-        if server.address == self.target.address && self.has_state() && !self.args.merge {
-            match connection.ask(&["CLIENT", "IMPORT-SOURCE", "ON"]) {
-                Err(error) if error.downcast_ref().is_some_and(|ErrorReply(text)| text.starts_with("ERR unknown")) => {}
-                reply => drop(reply?),
+        if server.address != self.target.address {
+            return Ok(connection);
+        }
+        let mut offer = |words: &[&str], is_needed: bool| {
+            let is_harmless = |ErrorReply(text): &ErrorReply| {
+                text.starts_with("ERR unknown") || !is_needed && text.starts_with("NOPERM")
+            };
+            match connection.ask(words) {
+                Err(error) if error.downcast_ref().is_some_and(is_harmless) => Ok(()),
+                reply => reply.map(drop),
             }
+        };
+        offer(&["CLIENT", "ORDER", "4"], false)?;
+        if self.has_state() && !self.args.merge {
+            offer(&["CLIENT", "IMPORT-SOURCE", "ON"], true)?;
         }
         Ok(connection)
     }

@@ -2,6 +2,7 @@
 
 mod across;
 mod all_keys;
+mod atomic;
 mod beanstalk;
 mod blocking;
 mod commands;

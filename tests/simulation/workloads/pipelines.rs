@@ -2,6 +2,8 @@
 //!
 //! If its pipelines keep their order, no counter is ever ahead of the one before it. Readers check that by reading a ring backwards, in a
 //! pipeline too. Each reply also shows that its increment ran exactly once.
+//!
+//! The readers at `all` also overwrite, delete and read one shared *trio* of keys, each time with one command. Its values are always equal.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +13,7 @@ use crate::streams::{Host, Parcel, StreamId};
 use crate::workload::{command, tags};
 use crate::world::{Due, World};
 
-/// The numbers of these clients begin here: a writer at the default limit, one at `all`, and the readers.
+/// The numbers of these clients begin here: a writer at limit 4, one at `all`, and the readers.
 pub const FIRST: usize = 4_500;
 const WRITERS: usize = 2;
 const READERS: usize = 4;
@@ -45,12 +47,25 @@ impl Ring {
     }
 }
 
+enum Expected {
+    Exactly(Reply),
+    /// A count that a reader asked for.
+    Count,
+    /// The values of the trio.
+    Equal,
+    Any,
+}
+
+fn trio() -> Vec<String> {
+    let tags = Vec::from_iter(tags().map(|(_, tag)| tag));
+    Vec::from_iter([0, tags.len() / 2, tags.len() - 1].map(|at| format!("{{{}}}:trio", tags[at])))
+}
+
 struct Connection {
     stream: StreamId,
     ring: usize,
     input: Vec<u8>,
-    /// The replies that are due. `None` is a count that a reader asked for.
-    due: VecDeque<Option<Reply>>,
+    due: VecDeque<Expected>,
     counts: Vec<usize>,
 }
 
@@ -60,24 +75,40 @@ impl Connection {
         !world.read_with_one_shard.contains(&self.stream) || world.catalog.data_shards().len() == 1
     }
 
-    fn ask(&mut self, out: &mut Vec<u8>, words: &[&str], reply: Option<Reply>) {
+    fn ask(&mut self, out: &mut Vec<u8>, words: &[&str], reply: Expected) {
         out.extend(command(words));
         self.due.push_back(reply);
+    }
+
+    /// `value` is new.
+    fn use_trio(&mut self, out: &mut Vec<u8>, kind: usize, value: &str) {
+        let keys = trio();
+        let (name, expected) = match kind {
+            0 => ("DEL", Expected::Any),
+            1..4 => ("MSET", Expected::Exactly(Reply::text("OK"))),
+            _ => ("MGET", Expected::Equal),
+        };
+        let mut words = vec![name];
+        for key in &keys {
+            words.push(key);
+            words.extend((name == "MSET").then_some(value));
+        }
+        self.ask(out, &words, expected);
     }
 
     fn increment(&mut self, out: &mut Vec<u8>, ring: &mut Ring, kind: usize) {
         let (first, reply) = ring.advance();
         if kind > 1 {
-            return self.ask(out, &["INCR", &first], Some(reply));
+            return self.ask(out, &["INCR", &first], Expected::Exactly(reply));
         }
         let (second, other) = ring.advance();
-        let both = Some(Reply::List(vec![reply, other]));
+        let both = Expected::Exactly(Reply::List(vec![reply, other]));
         if kind == 0 {
             return self.ask(out, &["EVAL", SCRIPT, "2", &first, &second], both);
         }
-        self.ask(out, &["MULTI"], Some(Reply::text("OK")));
+        self.ask(out, &["MULTI"], Expected::Exactly(Reply::text("OK")));
         for key in [first, second] {
-            self.ask(out, &["INCR", &key], Some(Reply::text("QUEUED")));
+            self.ask(out, &["INCR", &key], Expected::Exactly(Reply::text("QUEUED")));
         }
         self.ask(out, &["EXEC"], both);
     }
@@ -124,10 +155,14 @@ impl Pipelines {
             for _ in 0..world.random.within(2, if ring.is_all { 14 } else { 4 }) {
                 connection.increment(&mut out, ring, world.random.below(8));
             }
+        } else if client >= FIRST_READER_AT_ALL && world.random.per_mille(500) {
+            for number in 0..world.random.within(1, 5) {
+                connection.use_trio(&mut out, world.random.below(8), &format!("{client}:{}:{number}", world.now_us));
+            }
         } else {
             let times = if client >= FIRST_READER_AT_ALL { 3 } else { 1 };
             let keys = ring.keys.iter().rev().cycle().take(times * COUNTERS);
-            keys.for_each(|key| connection.ask(&mut out, &["GET", key], None));
+            keys.for_each(|key| connection.ask(&mut out, &["GET", key], Expected::Count));
         }
         world.tell(|| format!("client {client} sends {}", out.escape_ascii()));
         world.send_bytes(connection.stream, 0, out);
@@ -149,10 +184,9 @@ impl Pipelines {
         let stream = world.open_stream(Host::Client(client), Host::Proxy(proxy));
         let mut connection = Connection { stream, ring, input: Vec::new(), due: VecDeque::new(), counts: Vec::new() };
         let mut out = Vec::new();
-        let setting = if is_all { ["CLIENT", "ORDER", "all"] } else { ["CLIENT", "READS", "strong"] };
-        connection.ask(&mut out, &setting, Some(Reply::text("OK")));
-        if client >= FIRST_READER_AT_ALL {
-            connection.ask(&mut out, &["CLIENT", "ORDER", "all"], Some(Reply::text("OK")));
+        let limit = if is_all || client >= FIRST_READER_AT_ALL { "all" } else { "4" };
+        for setting in [["CLIENT", "ORDER", limit], ["CLIENT", "READS", "strong"]] {
+            connection.ask(&mut out, &setting, Expected::Exactly(Reply::text("OK")));
         }
         world.send_bytes(stream, 0, out);
         self.connections.insert(client, connection);
@@ -166,8 +200,13 @@ impl Pipelines {
             connection.input.drain(..used);
             world.tell(|| format!("client {client} receives {answer:?}"));
             match (answer, connection.due.pop_front().expect("a reply without a request")) {
-                (Answer::Value(reply), Some(due)) => assert_eq!(reply, due, "ring {}", connection.ring),
-                (Answer::Value(reply), None) => connection.counts.insert(0, count_in(&reply)),
+                (Answer::Value(reply), Expected::Exactly(due)) => assert_eq!(reply, due, "ring {}", connection.ring),
+                (Answer::Value(reply), Expected::Count) => connection.counts.insert(0, count_in(&reply)),
+                (Answer::Value(reply), Expected::Equal) => {
+                    let is_whole = matches!(&reply, Reply::List(values) if values.len() == 3 && values.iter().all(|it| *it == values[0]));
+                    assert!(is_whole, "`MGET` shows a part of a command: {reply:?}");
+                }
+                (Answer::Value(_), Expected::Any) => {}
                 (Answer::Error(error), _) => {
                     // Only at `all` does the promise outlast a failure. Other errors, such as a full disk, leave a gap.
                     let is_outage = error.starts_with("TIMEOUT") || error.starts_with("UNAVAILABLE");
@@ -192,6 +231,8 @@ impl Pipelines {
 
     /// `ask` reads the final state.
     pub fn check(&mut self, ask: impl Fn(&[&str]) -> Reply) {
+        let values = Vec::from_iter(trio().iter().map(|key| ask(&["GET", key])));
+        assert!(values.iter().all(|it| *it == values[0]), "a command has taken effect in part: {values:?}");
         for ring in &mut self.rings {
             ring.observe(&ring.keys.each_ref().map(|key| count_in(&ask(&["GET", key]))));
             let early = ring.early.filter(|early| *early < ring.promised);

@@ -64,7 +64,7 @@ fn new_clients(
     let settings = Settings {
         limits,
         request_limits: Limits::default(),
-        order: OrderLimit::OFF,
+        order: Some(OrderLimit::OFF),
         outage_errors: OutageErrors::default(),
         health: HealthTimes::default(),
         zone: None,

@@ -164,7 +164,7 @@ impl World {
         let settings = Settings {
             limits,
             request_limits: Limits::default(),
-            order: OrderLimit::OFF,
+            order: Some(OrderLimit::OFF),
             outage_errors,
             health: HealthTimes::default(),
             zone: None,

@@ -189,26 +189,6 @@ fn a_write_that_was_sent_does_not_fail_early() {
 }
 
 #[test]
-fn at_all_only_the_tie_breaker_of_stack_exchange_redis_may_fail_without_closing_the_connection() {
-    const TIE_BREAKER: &str = "__Booksleeve_TieBreak";
-    let dead = usize::from(Slot::of_key(TIE_BREAKER.as_bytes()).index() >= 8192);
-    for (library, key, stays) in
-        [("SE.Redis", TIE_BREAKER, true), ("SE.Redis", &key_of(dead, 1), false), ("other", TIE_BREAKER, false)]
-    {
-        let (mut w, c) = world(Level::NEWEST, "all", &format!("CLIENT SETINFO lib-name {library}"));
-        w.cut(dead);
-        w.send_together(c, &format!("GET {key}; PING; GET {}; GET {}", key_of(1 - dead, 1), key_of(1 - dead, 2)));
-        w.outwait_deadline();
-        if stays {
-            assert_eq!(w.waves(), [1, 1]);
-            assert_eq!(w.reply_codes(c), "+OK -UNAVAILABLE +PONG +OK +OK");
-        }
-        w.outwait_deadline();
-        assert_eq!(w.closed.is_empty(), stays, "{library} {key}");
-    }
-}
-
-#[test]
 fn an_outage_closes_the_connection_of_a_memcached_read_instead_of_looking_like_a_miss() {
     for (lines, replies, is_closed) in [
         ("get @b;get @a;version", "END", true),

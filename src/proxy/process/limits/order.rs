@@ -11,8 +11,8 @@ pub struct OrderLimit(u16);
 
 impl OrderLimit {
     pub const OFF: Self = Self(1);
-    /// Four commits over the longest supported links take 1.6 s, which is within Jedis's timeout of 2 s.
-    pub const DEFAULT: Self = Self(4);
+    /// The default until an upgrade is finished. Four commits over the longest supported links take 1.6 s, which is within Jedis's timeout of 2 s.
+    pub const SHORT: Self = Self(4);
     pub const ALL: Self = Self(u16::MAX);
     /// No more requests of a client are in flight at once.
     const NUMBER_MAX: u16 = 1024;

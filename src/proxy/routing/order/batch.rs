@@ -9,7 +9,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::Stage;
-use super::failure::is_tie_breaker;
 use super::reads::is_versioned_read;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
@@ -174,7 +173,6 @@ impl<B: Backend> Router<B> {
             // It is only queued, unless it goes to the script registry.
             (Some(_), _) => spec.route != Route::Script || !spec.keys.is_empty(),
             (None, CommandId::Multi | CommandId::Select) => true,
-            (None, _) if is_tie_breaker(spec, args) => false,
             (None, _) => can_be_item(spec, args) && self.fits_batch(id, spec, args, args.bytes().len()),
         };
         if !joins {
@@ -241,9 +239,6 @@ impl<B: Backend> Router<B> {
             return self.enqueue_alone(key, destination);
         }
         let is_cross_shard = matches!(destination, Destination::Coordinator(..));
-        // Its shard would need it with a write ID for each slot (R10).
-        let is_split = location.is_multi_slot
-            && by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
         let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
         let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
         let order = &mut self.core.clients[id].order;
@@ -253,7 +248,7 @@ impl<B: Backend> Router<B> {
         batch.slots.extend(&slots);
         batch.bytes += body.len();
         batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
-        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard || is_split, may_stray });
+        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard, may_stray });
         let request = &mut self.core.requests[key];
         request.state = State::Scattered;
         request.shard = location.shard;
@@ -332,7 +327,10 @@ impl<B: Backend> Router<B> {
         }
         let request = &mut self.core.requests[key];
         debug_assert_eq!(request.state, State::Scattered, "an item is neither in flight nor answered");
-        if is_coordinated && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read) {
+        if is_coordinated
+            && !request.is_atomic_read(&self.core.clients[id].session)
+            && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read)
+        {
             return self.send_item_in_parts(key, merge);
         }
         request.state = State::Waiting;

@@ -1,6 +1,9 @@
 //! What a client sees of an outage: the error or a closed connection, and the fate of the requests that waited for the failed one.
+//!
+//! At order limit `all`, a failed write ends its pipeline, or `SET archive` could fail while `DEL original` runs. After a failed read,
+//! the pipeline continues in order.
 
-use super::{Stage, reaches_shard};
+use super::{Stage, needs_shard, only_reads, reaches_shard};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{Category, CommandId, CommandSpec, blocking_timeout, by_id, command_of};
@@ -9,7 +12,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::{Outage, OutageErrors};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Acceptance, ClientProtocol, PortRole, Request, RequestKey, State};
+use crate::proxy::clients::{Acceptance, Answer, ClientProtocol, PortRole, Request, RequestKey, State};
 use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::router::Router;
@@ -18,16 +21,42 @@ use crate::proxy::routing::router::Router;
 const RETRIEVALS: [CommandId; 4] =
     [CommandId::named("mc.get"), CommandId::named("mc.gets"), CommandId::named("mc.gat"), CommandId::named("mc.gats")];
 
-/// Whether a request is the read in StackExchange.Redis's greeting. The library ignores its failure, and could never connect during an
-/// outage of that key's shard if the failure aborted the pipeline.
-pub(super) fn is_tie_breaker(spec: &CommandSpec, args: Args<'_>) -> bool {
-    spec.id == CommandId::Get && args.get(1) == b"__Booksleeve_TieBreak"
-}
-
 /// Lets a connection that is about to close do so without waiting for this request's deadline.
 fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
     if matches!(request.state, State::Waiting | State::Refused) && request.class != CommandClass::Blocking {
         request.deadline.expire(now);
+    }
+}
+
+/// Whether nothing has arrived behind a request, although its client has had the time to send it.
+fn is_last_of_pipeline<B: Backend>(router: &Router<B>, request: &Request<B>) -> bool {
+    let (client, env) = (&router.core.clients[request.client], &router.core.env);
+    // A node gives up shortly before the proxy would.
+    let has_waited = env.now().since(request.accepted_at) >= env.settings().limits.request_deadline / 2;
+    has_waited && request.next.some().is_none() && client.input().is_empty() && client.wants_input()
+}
+
+/// The shard that has failed a request, unless the request needed others too.
+fn only_shard_of<B: Backend>(router: &Router<B>, request: &Request<B>) -> Option<ShardIndex> {
+    let is_elsewhere = |slot| router.backend.owner(slot) != Some(request.shard);
+    let spans_shards = router.core.clients[request.client].session.order() == OrderLimit::ALL
+        && command_of(request.body(), &mut Vec::new())
+            .is_some_and(|(spec, args)| spec.slots(args, request.selection).any(is_elsewhere));
+    (request.state != State::Scattered && !request.may_stray && !spans_shards).then_some(request.shard)
+}
+
+/// Whether a request can have no effect and no reply without this shard.
+pub(super) fn is_doomed<B: Backend>(
+    router: &Router<B>,
+    id: ClientId,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    shard: ShardIndex,
+) -> bool {
+    if B::COORDINATES && router.core.clients[id].session.order() == OrderLimit::ALL {
+        needs_shard(router, id, spec, args, shard)
+    } else {
+        router.uses_only_shard(id, spec, args, shard)
     }
 }
 
@@ -75,8 +104,9 @@ impl<B: Backend> Router<B> {
     #[cold]
     pub fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
         let outage = Outage::of(error, false)?;
-        self.note_failure(id, None);
-        self.as_restarting_server(id, self.core.clients[id].session.last_command(), outage, false)
+        let command = self.core.clients[id].session.last_command();
+        self.note_failure(id, None, !by_id(command).is_some_and(only_reads));
+        self.as_restarting_server(id, command, outage, false)
     }
 
     /// Closes a client that wants no reply to a request that has failed, so that it does not count on the effect. Returns whether it did.
@@ -101,28 +131,31 @@ impl<B: Backend> Router<B> {
         let request = &self.core.requests[key];
         let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
         let outage = Outage::of(error, is_script)?;
-        let session = &self.core.clients[request.client].session;
-        if request.command.id() == CommandId::Get
-            && session.order() == OrderLimit::ALL
-            && command_of(request.body(), &mut Vec::new()).is_some_and(|(spec, args)| is_tie_breaker(spec, args))
-        {
-            return Some(outage);
-        }
-        let is_of_one_shard = request.state != State::Scattered && !request.may_stray;
-        if let Some(batch) = &mut self.core.clients[request.client].order.batch {
+        let id = request.client;
+        let whole = if let Answer::Part(parent) = request.answer { &self.core.requests[parent] } else { request };
+        let ends_pipeline = !by_id(whole.command.id()).is_some_and(only_reads) && !is_last_of_pipeline(self, whole);
+        let shard = only_shard_of(self, request);
+        if let Some(batch) = &mut self.core.clients[id].order.batch {
             batch.note_failure(key, error);
         }
-        self.note_failure(request.client, is_of_one_shard.then_some(request.shard));
+        self.note_failure(id, shard, ends_pipeline);
         Some(outage)
     }
 
-    fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>) {
+    fn note_failure(&mut self, id: ClientId, shard: Option<ShardIndex>, ends_pipeline: bool) {
         let client = &mut self.core.clients[id];
-        if client.session.order() == OrderLimit::ALL && !planted::is(Bug::PipelineOutlivesFailure) {
+        let keeps_order = client.session.order() == OrderLimit::ALL;
+        if keeps_order && ends_pipeline && !planted::is(Bug::PipelineOutlivesFailure) {
             return self.abort_pipeline(id);
         }
         if let Some(shard) = shard {
             client.order.reads.note_failure(shard);
+        }
+        if keeps_order {
+            if shard.is_some() {
+                (client.order.failed_shard, client.order.released_bytes) = (shard, client.input().len());
+            }
+            return;
         }
         // Input that arrives during a run is not parsed until the run ends.
         let waits_for_run = shard.is_some() && client.order.reads.has_run() && !client.input().is_empty();
@@ -182,7 +215,6 @@ impl<B: Backend> Router<B> {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Result<(), Acceptance> {
-        self.core.clients[id].order.has_skipped = true;
         let client = &self.core.clients[id];
         if client.order.is_aborted() && spec.may_wait(args) {
             self.core.clients.close_after_replies(id);
@@ -195,8 +227,8 @@ impl<B: Backend> Router<B> {
         // Weaker reads need no leader.
         let is_strong = client.session.reads() == ReadLevel::Strong && client.session.fallback().is_none();
         let needs_leader = spec.is_write() || spec.id == CommandId::Exec || is_strong;
-        let is_doomed = |shard| may_fail && needs_leader && self.uses_only_shard(id, spec, args, shard);
-        let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(is_doomed);
+        let must_fail = |shard| may_fail && needs_leader && is_doomed(self, id, spec, args, shard);
+        let is_refused = client.order.is_aborted() || client.order.failed_shard.is_some_and(must_fail);
         if is_refused { Err(self.refuse(id, spec, &Cause::EarlierFailure.not_executed())) } else { Ok(()) }
     }
 

@@ -2,19 +2,19 @@
 //!
 //! A message must follow its client's earlier requests. In a short pipeline it waits in the input, and so do the requests behind it. In a
 //! long one that would cost a round trip for each message, so it is *deferred*: it takes its place in the reply order, and is sent when
-//! its turn comes.
+//! its turn comes. At order limit `all`, a later write waits for it.
 //!
 //! Invariants: a message is sent only when all earlier requests of its client are answered, or are messages that it cannot overtake. While
 //! a client has deferred requests, nothing changes how their replies are written.
 
-use super::{UNBATCHED_MAX, is_stateless};
+use super::{Stage, UNBATCHED_MAX, is_stateless, only_reads, reaches_shard};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec};
 use crate::protocol::errors::Cause;
 use crate::protocol::internal::pubsub::LANES;
 use crate::protocol::resp::request::{Args, Span};
 use crate::proxy::clients::{Acceptance, Answer, ReplyPlan, Request, RequestKey, State, Transaction};
-use crate::proxy::process::ClientId;
+use crate::proxy::process::{ClientId, OrderLimit};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::router::Router;
@@ -46,6 +46,8 @@ pub struct DeferredRequests {
     /// Includes the transactions that their shards have not answered yet.
     pub(super) count: u32,
     length: Length,
+    /// Whether a message may be unanswered, at order limit `all`.
+    pub(super) may_publish: bool,
 }
 
 impl DeferredRequests {
@@ -77,6 +79,17 @@ impl ReplyPlan {
     pub(crate) fn can_be_deferred(&self) -> bool {
         !self.any_local(|spec, _| !is_stateless(spec))
     }
+}
+
+/// Whether a request is a write that has to wait for its client's earlier messages.
+pub(super) fn follows_message<B: Backend>(router: &mut Router<B>, id: ClientId, spec: &CommandSpec) -> bool {
+    let client = &router.core.clients[id];
+    if !client.order.deferred.may_publish || !reaches_shard(spec, client.session.in_multi()) || only_reads(spec) {
+        return false;
+    }
+    let is_publishing = router.is_publishing(id);
+    router.core.clients[id].order.deferred.may_publish = is_publishing;
+    is_publishing
 }
 
 /// Accepting requests.
@@ -113,6 +126,13 @@ impl<B: Backend> Router<B> {
             let is_long = client.order.deferred.is_in_long_pipeline().ok_or(Acceptance::Later)?;
             if !is_long {
                 self.core.clients.await_replies(id)?;
+            }
+        }
+        let client = &mut self.core.clients[id];
+        if client.session.order() == OrderLimit::ALL && !planted::is(Bug::WriteOvertakesMessage) {
+            client.order.deferred.may_publish = true;
+            if client.order.stage == Stage::Unordered {
+                client.order.stage = Stage::Comparing;
             }
         }
         let key = self.allocate_request(id, spec, args.bytes().len());

@@ -3,23 +3,24 @@
 //! A request waits, unparsed, until its client's earlier requests are answered, unless all of them use only its slot. It skips the wait if
 //! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, `reads`
 //! saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
-//! failed.
+//! failed. `atomic` keeps the commands over several keys whole.
 //!
 //! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, or all in
 //! one slot.
 
+pub mod atomic;
 mod batch;
 mod failure;
 pub mod messages;
 mod reads;
 
 use self::batch::{Batch, BatchPacer};
-use self::messages::DeferredRequests;
+use self::messages::{DeferredRequests, follows_message};
 use self::reads::OrderedReads;
 use super::backend::Backend;
 use super::router::Router;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Route};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::queue_parts::PartedName;
@@ -49,7 +50,7 @@ enum Stage {
     Batching,
     /// It joins the run of reads if it can.
     Reading,
-    /// It has waited for a request that failed, so the buffered requests are sent together.
+    /// It has waited for a request that failed, and fails too if it needs the same shard. Except at `all`, it need not wait any longer.
     Released,
     /// It is refused, and the connection closes.
     Aborted,
@@ -63,6 +64,8 @@ pub struct PipelineOrder {
     has_skipped: bool,
     /// In [`Stage::Released`], the shard that failed, if that is known.
     failed_shard: Option<ShardIndex>,
+    /// At `all`, how much of the input had arrived when that shard failed, and is still not accepted.
+    released_bytes: usize,
     batch: Option<Box<Batch>>,
     pacer: BatchPacer,
     reads: OrderedReads,
@@ -162,6 +165,65 @@ impl<B: BackendState> Client<B> {
     }
 }
 
+/// Makes a request wait, unless it joins a batch or a run, or cannot overtake any earlier one.
+#[inline]
+fn await_turn<B: Backend>(
+    router: &mut Router<B>,
+    id: ClientId,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) -> Result<(), Acceptance> {
+    if follows_message(router, id, spec) {
+        router.core.clients[id].order.stage = Stage::Comparing;
+        return router.wait_for_order(id);
+    }
+    let joins = match router.core.clients[id].order.stage {
+        Stage::Batching | Stage::Reading if router.is_neutral(id, spec, args) => true,
+        Stage::Batching => router.joins_batch(id, spec, args),
+        Stage::Reading => router.joins_run(id, spec, args),
+        _ => false,
+    };
+    if joins {
+        return Ok(());
+    }
+    let client = &router.core.clients[id];
+    if client.order.has_batch() || client.order.reads.has_run() {
+        return router.wait_for_order(id);
+    }
+    if client.session.order() == OrderLimit::OFF || !router.has_several_shards() {
+        if !client.order.deferred.may_publish && client.order.stage != Stage::Released {
+            router.core.clients[id].order.stage = Stage::Unordered;
+        }
+        return Ok(());
+    }
+    if !reaches_shard(spec, client.session.in_multi()) {
+        return Ok(());
+    }
+    let Some(oldest) = client.records(&router.core.requests).find(|request| !request.is_done_or_placeholder()) else {
+        return Ok(());
+    };
+    if !client.order.has_skipped && router.shares_queue(oldest, spec, args) {
+        Ok(())
+    } else {
+        router.wait_for_order(id)
+    }
+}
+
+fn needs_shard<B: Backend>(
+    router: &Router<B>,
+    id: ClientId,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    shard: ShardIndex,
+) -> bool {
+    let mut is_needed = false;
+    router.all_slots(id, spec, args, |slot| {
+        is_needed = router.backend.owner(slot) == Some(shard);
+        !is_needed
+    });
+    is_needed
+}
+
 impl<B: Backend> Router<B> {
     /// Makes a request wait for its client's earlier ones if the order of the pipeline requires that, or refuses it after a failure.
     #[inline(always)]
@@ -186,41 +248,21 @@ impl<B: Backend> Router<B> {
         let stage = client.order.stage;
         match stage {
             Stage::Unordered => return Ok(()),
-            Stage::Released | Stage::Aborted => return self.refuse_after_failure(id, spec, args),
+            Stage::Released if client.session.order() == OrderLimit::ALL => {
+                await_turn(self, id, spec, args)?;
+                return self.refuse_after_failure(id, spec, args);
+            }
+            Stage::Released | Stage::Aborted => {
+                client.order.has_skipped = true;
+                return self.refuse_after_failure(id, spec, args);
+            }
             Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
             Stage::WaitingToBatch | Stage::Waiting => {
                 self.core.clients[id].order.stage = Stage::Comparing;
             }
             Stage::Comparing | Stage::Batching | Stage::Reading => {}
         }
-        let joins = match self.core.clients[id].order.stage {
-            Stage::Batching | Stage::Reading if self.is_neutral(id, spec, args) => true,
-            Stage::Batching => self.joins_batch(id, spec, args),
-            Stage::Reading => self.joins_run(id, spec, args),
-            _ => false,
-        };
-        if joins {
-            return Ok(());
-        }
-        let client = &self.core.clients[id];
-        if client.order.has_batch() || client.order.reads.has_run() {
-            return self.wait_for_order(id);
-        }
-        if client.session.order() == OrderLimit::OFF || !self.has_several_shards() {
-            self.core.clients[id].order.stage = Stage::Unordered;
-            return Ok(());
-        }
-        if !reaches_shard(spec, client.session.in_multi()) {
-            return Ok(());
-        }
-        let Some(oldest) = client.records(&self.core.requests).find(|request| !request.is_done_or_placeholder()) else {
-            return Ok(());
-        };
-        if !client.order.has_skipped && self.shares_queue(oldest, spec, args) {
-            Ok(())
-        } else {
-            self.wait_for_order(id)
-        }
+        await_turn(self, id, spec, args)
     }
 
     /// Whether a command uses no key, and changes nothing for the requests around it. It ends no batch, run of reads or chain of scripts.
@@ -396,22 +438,34 @@ impl<B: Backend> Router<B> {
     pub fn begin_ordering(&mut self, id: ClientId) {
         let client = &mut self.core.clients[id];
         debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
-        client.order.has_skipped &= !client.is_answered();
+        if client.is_answered() {
+            client.order.has_skipped = false;
+            client.order.deferred.may_publish = false;
+        }
+        if client.order.released_bytes > 0 && client.order.stage != Stage::Aborted {
+            client.order.stage = Stage::Released;
+        }
         client.order.deferred.forget_length();
         client.order.yields_to_next = false;
     }
 
     /// Called when no more of that input can be accepted for now.
     #[inline]
-    pub fn end_ordering(&mut self, id: ClientId, has_accepted: bool) {
-        let order = &mut self.core.clients[id].order;
+    pub fn end_ordering(&mut self, id: ClientId, accepted_bytes: usize) {
+        let client = &mut self.core.clients[id];
+        let order = &mut client.order;
+        let mut ends_release = accepted_bytes > 0;
+        if order.released_bytes > 0 {
+            order.released_bytes = if client.stalled { order.released_bytes.saturating_sub(accepted_bytes) } else { 0 };
+            ends_release = true;
+        }
         debug_assert!(
             !(order.has_batch() && order.reads.has_run()),
             "a client has a batch or a run of reads, not both"
         );
         match order.stage {
             Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
-            Stage::Released if has_accepted => order.stage = Stage::Comparing,
+            Stage::Released if ends_release => order.stage = Stage::Comparing,
             _ => {}
         }
         if order.has_batch() {
@@ -446,6 +500,11 @@ fn is_stateless(spec: &CommandSpec) -> bool {
         C::Client => spec.own_name() == "id",
         _ => false,
     }
+}
+
+/// Whether a command is known to have no effect, so that nothing depends on its success.
+fn only_reads(spec: &CommandSpec) -> bool {
+    spec.id == CommandId::Watch || spec.flags.has(Flag::Read) && !spec.is_write()
 }
 
 /// Whether a command reads or changes data when it is accepted. Pub/sub commands have their own waits.

@@ -2,7 +2,6 @@
 
 use super::{OK, *};
 use crate::protocol::internal::pubsub::FromHub;
-use crate::protocol::internal::txn::batch::Pace;
 use crate::proxy::forward::tests::batches::world;
 use crate::topology::Level;
 
@@ -80,16 +79,15 @@ fn opting_into_caching_does_not_wait_for_a_deferred_message() {
 }
 
 #[test]
-fn messages_do_not_end_a_batch() {
-    let (mut w, c) = sent("all", &PAIRS.repeat(5));
-    assert_eq!(w.batch_sizes(), [0]);
-    assert_eq!(relay_waves(&mut w), [1]);
-    assert_eq!(w.commit_items(4, Pace::Grow), Some(9));
-    assert_eq!(relay_waves(&mut w), [4]);
-    assert_eq!(w.batch_sizes(), [5]);
-    assert_eq!(relay_waves(&mut w), [5]);
-    assert_eq!(w.reply_codes(c), ["+OK :1"; 10].join(" "));
-    w.nothing_left();
+fn at_all_a_write_waits_for_an_earlier_message_even_within_one_slot() {
+    for lines in [PAIRS, &PAIRS.replace("@b", "@a")] {
+        let (mut w, c) = sent("all", &lines.repeat(5));
+        for _ in 0..10 {
+            assert_eq!((relay(&mut w), w.batch_sizes(), relay(&mut w)), (0, vec![0], 1), "{lines}");
+        }
+        assert_eq!(w.reply_codes(c), ["+OK :1"; 10].join(" "));
+        w.nothing_left();
+    }
 }
 
 #[test]

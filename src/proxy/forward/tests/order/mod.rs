@@ -122,6 +122,72 @@ fn at_all_nothing_runs_behind_a_failure_but_a_command_error_stops_nothing() {
 }
 
 #[test]
+fn at_all_a_failed_read_stops_only_the_requests_for_its_shard() {
+    let mut w = World::new();
+    let c = w.ordered_client("all");
+    w.cut(0);
+    w.send_together(c, "GET @a; DEL @b; GET @c; DEL @b; GET @b");
+    w.await_reply(c);
+    assert_eq!(w.waves(), [3], "they use one slot");
+    assert_eq!(w.reply_codes(c), "+OK -UNAVAILABLE +OK +OK");
+    assert!(w.closed.is_empty());
+
+    w.send_together(c, "GET @a; DEL @c; DEL @b");
+    w.outwait_deadline();
+    assert!(w.waves().is_empty());
+    assert_eq!(w.reply_codes(c), "-UNAVAILABLE -UNAVAILABLE -UNAVAILABLE");
+    assert_eq!(w.closed, [c]);
+}
+
+#[test]
+fn at_all_a_write_that_fails_at_its_deadline_with_nothing_behind_it_leaves_the_connection_open() {
+    let mut w = World::new();
+    let c = w.ordered_client("all");
+    w.send_together(c, "SET @a 1");
+    w.take(0);
+    w.outwait_deadline();
+    assert_eq!(w.reply_codes(c), "-TIMEOUT");
+    w.send_together(c, "DEL @b");
+    assert_eq!(w.waves(), [1]);
+    assert!(w.closed.is_empty());
+}
+
+#[test]
+fn at_all_a_write_is_split_only_if_its_coordinator_cannot_execute_it() {
+    for (line, error, waves) in [
+        ("MSET @a 1 @b 1", "-CROSSSLOT too much\r\n", &[2][..]),
+        ("MSET @a 1 @b 1", "-OOM command not allowed\r\n", &[]),
+        ("DEL @a @b", "-OOM command not allowed\r\n", &[2]),
+        ("DEL @a @b", "-MISCONF the disks are full\r\n", &[]),
+    ] {
+        let mut w = World::new();
+        let c = w.ordered_client("all");
+        w.send_together(c, line);
+        let got = w.answer_all(error);
+        assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
+        assert_eq!(w.waves(), waves, "{line}: {error}");
+        assert_eq!(w.read(c).lines().count(), 1);
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn at_all_a_command_whose_keys_a_move_has_spread_becomes_a_transaction() {
+    for line in ["MSET @a 1 @c 1", "MGET @a @c"] {
+        let mut w = World::new();
+        let c = w.ordered_client("all");
+        w.send_together(c, line);
+        let whole = w.take(0);
+        assert!(!whole.is_split());
+        w.redirect(0, &whole, Some(super::moves::at(&key_of(0, 2), 2, 9)));
+        let got = w.answer_all(OK);
+        assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
+        assert_eq!(w.read(c), OK);
+        w.nothing_left();
+    }
+}
+
+#[test]
 fn waiting_requests_survive_a_disconnect() {
     let (ended, broke): (fn(&mut _, _), fn(&mut _, _)) = (RaftFrontend::client_ended, RaftFrontend::client_broke);
     for events in [&[ended][..], &[broke], &[ended, broke]] {

@@ -237,6 +237,26 @@ fn a_transaction_that_only_reads_takes_no_locks_unless_a_key_changes() {
 }
 
 #[test]
+fn at_all_a_read_of_several_shards_is_validated_or_else_coordinated() {
+    const VALUE: &str = "*1\r\n:1\r\n";
+    let line = format!("MGET {} {}", key(0), key(1));
+    for changed in [0, 1] {
+        let (mut w, c) = sent("all", &line);
+        for _ in 0..2 {
+            assert_eq!(round(&mut w, VALUE, None), 2);
+            assert_eq!(w.reply_codes(c), "*2 :1 :1");
+            w.send_together(c, &line);
+        }
+        round(&mut w, VALUE, Some(changed));
+        let got = w.answer_all("-CROSSSLOT 17 MiB would have to go from shard to shard\r\n");
+        assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
+        assert_eq!(w.answer_all(VALUE).len(), 2, "what a coordinator cannot execute is split");
+        assert_eq!(w.reply_codes(c), "*2 :1 :1");
+        w.nothing_left();
+    }
+}
+
+#[test]
 fn a_transaction_that_writes_or_depends_on_the_time_takes_locks() {
     for commands in ["GET @a; DEL @b", "GET @a; PTTL @b", "GET @a; HTTL @b FIELDS 1 f"] {
         let (mut w, c) = sent("4", &format!("MULTI; {commands}; EXEC"));

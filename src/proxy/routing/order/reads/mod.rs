@@ -13,14 +13,15 @@ use std::time::Duration;
 
 use self::round::Round;
 use super::Stage;
-use super::failure::is_tie_breaker;
+use super::failure::is_doomed;
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Merge, Route, command_of};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
-use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, State};
+use crate::proxy::clients::{Answer, RequestKey, State};
 use crate::proxy::process::{ClientId, CommandClass, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::cross_shard::Destination;
 use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::{Scatter, SplitPlan};
 use crate::topology::Selection;
@@ -40,7 +41,7 @@ const SINGLES: u8 = 32;
 pub struct OrderedReads {
     run: Option<Box<Run>>,
     singles: Backoff,
-    /// Counts the read-only transactions that go to their coordinator directly.
+    /// Counts the read-only transactions and atomic reads that go to their coordinator directly.
     locking: Backoff,
 }
 
@@ -73,7 +74,7 @@ struct Run {
     round: Option<Round>,
     /// The time that its rounds have taken.
     spent: Duration,
-    /// The shard at which an outage has failed a single read. The remaining reads no longer wait for each other.
+    /// The shard at which an outage has failed a single read. Except at `all`, the remaining reads no longer wait for each other.
     failed_shard: Option<ShardIndex>,
     /// The transaction whose commands the reads are. They are then not in the client's reply order.
     exec: Option<RequestKey>,
@@ -95,6 +96,8 @@ impl Run {
 struct Read {
     request: RequestKey,
     keys: usize,
+    /// Whether its keys are in several slots, and it must show one state of them.
+    is_atomic: bool,
 }
 
 /// How a read is sent.
@@ -125,7 +128,7 @@ pub(super) fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
         && spec.route != Route::Split(Merge::Concatenate)
         && spec.flags.has(Flag::Read)
         && !spec.is_write()
-        && !spec.flags.has(Flag::NoMulti)
+        && (!spec.flags.has(Flag::NoMulti) || matches!(spec.name, "mc.get" | "mc.gets"))
         && !spec.is_sort()
         // Memcached's `touch` changes the expiry, but keeps the version.
         && !matches!(spec.name, "ttl" | "pttl" | "expiretime" | "pexpiretime")
@@ -135,13 +138,27 @@ pub(super) fn is_versioned_read(spec: &CommandSpec, args: Args<'_>) -> bool {
         && spec.key_positions(args).next().is_some()
 }
 
+/// Sends an atomic read to its shard, or to a coordinator, which locks its slots.
+fn send_read_whole<B: Backend>(router: &mut Router<B>, key: RequestKey) {
+    let (request, mut spans) = (&router.core.requests[key], Vec::new());
+    let (spec, args) = command_of(request.body(), &mut spans).expect("it has been accepted");
+    let destination = router.backend.locate(spec, args, request.selection).ok().map(Destination::Shard).or_else(|| {
+        router.backend.locate_slot(spec.slots(args, request.selection).next()?).map(Destination::Coordinator)
+    });
+    let Some(destination) = destination else { return router.fail_read(key, errors::NO_OWNER) };
+    let request = &mut router.core.requests[key];
+    (request.state, request.answer) = (State::Waiting, Answer::Plain);
+    request.deadline.discount(router.core.env.now().since(request.accepted_at));
+    router.core.await_answer(key);
+    router.enqueue_alone(key, destination);
+}
+
 /// Forming a run.
 impl<B: Backend> Router<B> {
     /// Whether a client's reads can be validated. `CLIENT CACHING` applies only to a request that is sent as it is accepted.
-    fn may_validate_reads(&self, id: ClientId) -> bool {
-        let (client, session) = (&self.core.clients[id], &self.core.clients[id].session);
+    pub(super) fn may_validate_reads(&self, id: ClientId) -> bool {
+        let session = &self.core.clients[id].session;
         B::COORDINATES
-            && client.protocol() == ClientProtocol::Redis
             && session.order() != OrderLimit::OFF
             && self.has_several_shards()
             && session.reads() == ReadLevel::Strong
@@ -157,7 +174,6 @@ impl<B: Backend> Router<B> {
         is_versioned_read(spec, args)
             && (spec.route != Route::OneShard || slots.all(|slot| Some(slot) == first))
             && !self.backend.is_any_down(spec.slots(args, selection))
-            && !is_tie_breaker(spec, args)
     }
 
     fn reads_min(&self) -> usize {
@@ -233,12 +249,16 @@ impl<B: Backend> Router<B> {
         let (spec, args) = command_of(request.body(), &mut spans).expect("it has been accepted");
         let (keys, bytes) = (spec.key_positions(args).count(), args.bytes().len());
         let merge = if let Route::Split(merge) = spec.route { merge } else { Merge::AnyOne };
+        let is_atomic = request.is_atomic_read(&self.core.clients[request.client].session) && {
+            let mut slots = spec.slots(args, request.selection);
+            slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+        };
         request.state = State::Scattered;
         request.answer = Answer::Scatter(Box::new(Scatter::new(merge, false)));
         let run = self.core.clients[request.client].order.reads.run.get_or_insert_default();
         run.keys += keys;
         run.bytes += bytes;
-        run.reads.push_back(Read { request: key, keys });
+        run.reads.push_back(Read { request: key, keys, is_atomic });
     }
 }
 
@@ -254,29 +274,34 @@ impl<B: Backend> Router<B> {
         while let Some(client) = self.core.clients.get_mut(id)
             && !client.pauses_for_delivery()
             && let Some(run) = &client.order.reads.run
-            && (!client.awaits_answer() || run.failed_shard.is_some())
+            && (!client.awaits_answer() || run.failed_shard.is_some() && client.session.order() != OrderLimit::ALL)
         {
             let is_intact = !client.order.is_aborted() && run.failed_shard.is_none();
-            let has_enough = run.reads.len() >= self.reads_min();
-            if is_intact && has_enough && self.core.clients[id].order.reads.singles.allows() {
+            let (count, is_atomic) = (run.reads.len(), run.reads.front().is_some_and(|read| read.is_atomic));
+            let has_enough = count >= self.reads_min();
+            let reads = &mut self.core.clients[id].order.reads;
+            if is_intact && if is_atomic { reads.locking.allows() } else { has_enough && reads.singles.allows() } {
                 self.open_round(id);
             } else if let Some(read) = self.run_of(id).reads.pop_front() {
-                self.send_read_singly(id, read.request);
+                self.send_read_singly(id, &read);
             } else {
                 self.core.clients[id].order.reads.run = None;
             }
         }
     }
 
-    fn send_read_singly(&mut self, id: ClientId, read: RequestKey) {
+    fn send_read_singly(&mut self, id: ClientId, &Read { request: read, is_atomic, .. }: &Read) {
         let Run { failed_shard, spent, .. } = *self.run_of(id);
-        let is_doomed = failed_shard.is_some_and(|shard| {
+        let must_fail = failed_shard.is_some_and(|shard| {
             let mut spans = Vec::new();
             let (spec, args) = command_of(self.core.requests[read].body(), &mut spans).expect("it has been accepted");
-            self.uses_only_shard(id, spec, args, shard)
+            is_doomed(self, id, spec, args, shard)
         });
-        if is_doomed || self.core.clients[id].order.is_aborted() {
+        if must_fail || self.core.clients[id].order.is_aborted() {
             return self.fail_read(read, &Cause::EarlierFailure.not_executed());
+        }
+        if is_atomic {
+            return send_read_whole(self, read);
         }
         // A short pipeline fails within one deadline, which clients' own timeouts rely on.
         let is_short = self.core.clients[id].session.order() != OrderLimit::ALL;
@@ -340,10 +365,14 @@ impl<B: Backend> Router<B> {
     fn deliver_reads(&mut self, id: ClientId, valid: usize) {
         self.core.env.stats().validated_reads.add(valid as u64);
         let run = self.run_of(id);
+        let is_first_atomic = run.reads[0].is_atomic;
         let delivered = Vec::from_iter(run.reads.drain(..valid));
         run.window = Some(READS_MIN.max(2 * valid));
-        if valid < DISTANT_READS_MIN {
-            self.core.clients[id].order.reads.singles.start();
+        let reads = &mut self.core.clients[id].order.reads;
+        match is_first_atomic {
+            true if valid == 0 => reads.locking.start(),
+            false if valid < DISTANT_READS_MIN => reads.singles.start(),
+            _ => {}
         }
         for read in delivered {
             let merged = self.merge_parts(read.request, |_| true);

@@ -47,13 +47,17 @@ impl Round {
 }
 
 impl Run {
-    /// The reads of the round whose versions are fetched. A pipeline's last read may show a later state.
+    /// The reads of the round whose versions are fetched. The last one may need none.
     fn checked(&self) -> impl Iterator<Item = &Read> {
-        self.of_round().take(self.of_round().len() - usize::from(!self.is_atomic()))
+        let count = self.of_round().len();
+        self.of_round().take(count - usize::from(self.may_be_later(count - 1)))
     }
 
-    fn is_atomic(&self) -> bool {
-        self.exec.is_some() && !planted::is(Bug::LastReadUnvalidated)
+    /// Whether the round has a read at this position that may show a later state than those before it, and several states if it has parts.
+    fn may_be_later(&self, at: usize) -> bool {
+        let needs_proof =
+            |read: &Read| (read.is_atomic || self.exec.is_some()) && !planted::is(Bug::LastReadUnvalidated);
+        self.of_round().nth(at).is_some_and(|read| !needs_proof(read))
     }
 
     fn checked_keys(&self) -> usize {
@@ -161,7 +165,7 @@ impl<B: Backend> Router<B> {
             (Some(before), Some(after)) if is_in_order => run.count_unchanged(&before, &after),
             _ => 0,
         };
-        let in_order = unchanged + usize::from(!run.is_atomic());
+        let in_order = unchanged + usize::from(run.may_be_later(unchanged));
         let reads = Vec::from_iter(run.of_round().map(|read| read.request));
         let exec = run.exec;
         let has_replies = |read: &&RequestKey| !self.core.requests[**read].scatter_mut().parts.is_empty();
