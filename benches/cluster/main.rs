@@ -50,7 +50,7 @@ const PARTS: &[Part] = &[
     ("cores", "what threads gain and cost", cores::main),
     ("cross-shard", "cross-shard transactions and scripts", cross_shard::main),
     ("pipelines", "mixed reads and writes, compared with another build", || parts::measure(pipelines::main)),
-    ("order", "the cost of order across shards, and the gain of batches", order::main),
+    ("order", "the cost of order and atomicity across shards, and the gain of batches", order::main),
     ("reshard", "adding a shard under load", || parts::measure(reshard::main)),
     ("messages", "pub/sub and streams", || parts::measure(messages::main)),
     ("eviction", "the hit rate of each policy", || parts::measure(eviction::main)),

@@ -1,6 +1,7 @@
-//! What order across shards costs, and what batches gain: eight shards on three nodes, and one proxy.
+//! What order and atomicity across shards cost, and what batches gain: three nodes, and one proxy.
 //!
-//! `cargo bench --bench cluster -- order` fails if a ratio misses its floor. The two sides of each ratio alternate in each of `ROUNDS` (5).
+//! `cargo bench --bench cluster -- order [SHARDS...] [WORD...]` measures 2, 8 and 64 shards, or only the rows that contain a word. It fails
+//! if a ratio misses its floor. The two sides of each ratio alternate in each of `ROUNDS` (5).
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -12,9 +13,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::cluster::{Cluster, binary};
+use crate::support::parts::arguments;
 use crate::support::table::{Table, Target, alternate};
 
-const SHARDS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+const KEYS: u64 = 100_000;
 const TURN: Duration = Duration::from_secs(1);
 /// How many operations a client prepares, and then repeats.
 const PREPARED: usize = 2000;
@@ -23,7 +25,8 @@ const PREPARED: usize = 2000;
 struct Load {
     /// The first command of each connection.
     setup: &'static str,
-    /// The commands of one operation, with `?` and `!` for two random numbers, and the lines of their replies.
+    /// The commands of one operation, and the lines of their replies. Each `#` is a random number, each `%` one with a Zipf distribution,
+    /// and all `?` are the same one. `$` is a value of 100 bytes.
     operation: (&'static str, usize),
     clients: u64,
     depth: usize,
@@ -33,6 +36,18 @@ struct Load {
 
 fn encode(commands: &str) -> Vec<u8> {
     commands.split("; ").flat_map(|line| request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes)))).collect()
+}
+
+fn fill_in(commands: &str, random: &mut StdRng) -> String {
+    let shared = random.random_range(0..KEYS);
+    let mut expand = |c| match c {
+        '?' => shared.to_string(),
+        '#' => random.random_range(0..KEYS).to_string(),
+        '%' => ((KEYS as f64).powf(random.random()) as u64 - 1).to_string(),
+        '$' => "v".repeat(100),
+        c => c.to_string(),
+    };
+    commands.chars().map(&mut expand).collect()
 }
 
 impl Load {
@@ -50,9 +65,7 @@ impl Load {
     fn run(&self, port: u16, seed: u64, start: &std::sync::Barrier) -> f64 {
         let (commands, lines) = self.operation;
         let mut random = StdRng::seed_from_u64(seed);
-        let mut number = || random.random_range(0..100_000).to_string();
-        let prepared =
-            Vec::from_iter((0..PREPARED).map(|_| encode(&commands.replace('?', &number()).replace('!', &number()))));
+        let prepared = Vec::from_iter((0..PREPARED).map(|_| encode(&fill_in(commands, &mut random))));
         let mut operations = prepared.iter().map(Vec::as_slice).cycle();
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("the proxy listens");
         socket.set_nodelay(true).expect("a socket option");
@@ -81,36 +94,104 @@ impl Load {
     }
 }
 
-pub fn main() -> ExitCode {
-    let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::start(binary(), dir.path(), &SHARDS, 3, ["", ""], &[]);
-    SHARDS.iter().for_each(|shard| cluster.await_health(shard));
-    let mut table = Table::new(std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number")));
-    let mut row = |name: &str, target: Target, loads: [Load; 2]| {
-        for round in 0..table.rounds() {
-            table.add(name, target, alternate(round, &loads, |load| load.rate(cluster.proxy_port)));
-        }
-        table.print_rows();
-    };
-    let to_unordered = |load: Load| [load, Load { setup: "CLIENT ORDER 1", ..load }];
-    let sets = Load { setup: "PING", operation: ("SET key:? value", 1), clients: 1, depth: 1000, is_shared: false };
-    let fan_out = Load { operation: ("LPUSH feed:? post; LTRIM feed:? 0 9", 2), ..sets };
-    let free = Target { goal: 1.0, floor: 0.9 };
-    row("64 clients at pipeline 32, to order 1", free, to_unordered(Load { clients: 64, depth: 32, ..sets }));
-    row("a bulk load, to order 1", free, to_unordered(Load { depth: 10_000, ..sets }));
-    row("a fan-out to 1,000 keys, to order 1", free, to_unordered(fan_out));
-    row("64 callers on one connection, to order 1", free, to_unordered(Load { depth: 64, is_shared: true, ..sets }));
+const SETS: Load = Load { setup: "PING", operation: ("SET key:# $", 1), clients: 64, depth: 32, is_shared: false };
+const GETS: Load = Load { operation: ("GET key:#", 2), ..SETS };
+const MIX: (&str, usize) = (
+    "GET key:#; GET key:#; GET key:#; GET key:#; SET key:# $; GET key:#; GET key:#; GET key:#; GET key:#; GET key:#",
+    19,
+);
+const MGET: &str = "MGET key:# key:# key:# key:# key:# key:# key:# key:# key:# key:#";
+const MSET: &str = "MSET key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $";
 
-    let batched = Target { goal: 0.3, floor: 0.1 };
-    let jobs = Load { operation: ("MULTI; SADD queues mail; LPUSH queue:mail ?; EXEC", 6), ..sets };
-    let [first, second] = ["queues", "queue:mail"].map(|key| pontoon::topology::Slot::of_key(key.as_bytes()).index());
-    assert_ne!(first / 2048, second / 2048, "the keys are in different shards");
-    row("1,000 cross-shard MULTIs, to a whole database", batched, [jobs, Load { setup: "SELECT 1", ..jobs }]);
-    let random = Load { operation: ("MULTI; INCR count:?; INCR count:!; EXEC", 6), clients: 64, depth: 32, ..sets };
-    // A connection command ends a batch.
-    let apart =
-        Load { setup: "CLIENT ORDER 1", operation: ("MULTI; INCR count:?; INCR count:!; EXEC; PING", 7), ..random };
-    row("64 clients with 32 random MULTIs, to no batches", Target { goal: 1.2, floor: 0.85 }, [random, apart]);
-    row("the fan-out at all, to order 1", batched, to_unordered(Load { setup: "CLIENT ORDER all", ..fan_out }));
+/// A ratio of two loads. A further one may run concurrently with both.
+struct Row {
+    name: &'static str,
+    target: Target,
+    loads: [Load; 2],
+    writer: Option<Load>,
+}
+
+fn rows(shards: usize) -> Vec<Row> {
+    // The default, relative to order limit 4.
+    let row = |name, (goal, floor), load| Row {
+        name,
+        target: Target { goal, floor },
+        loads: [load, Load { setup: "CLIENT ORDER 4", ..load }],
+        writer: None,
+    };
+    let of_writes = |goal: f64, floor: f64| if shards < 64 { (goal, floor) } else { (goal.min(0.5), floor.min(0.3)) };
+    let jobs = |commands| Load { operation: (commands, 2), clients: 16, depth: 16, ..SETS };
+    let queued = Load {
+        setup: "CLIENT ORDER 4",
+        operation: ("MULTI; SADD queues mail; LPUSH queue:mail ?; EXEC", 6),
+        clients: 1,
+        depth: 1000,
+        ..SETS
+    };
+    vec![
+        row("GET, 64 x 32", (0.95, 0.8), GETS),
+        row("GET, 1 x 1000", (0.95, 0.8), Load { clients: 1, depth: 1000, ..GETS }),
+        row("GET, 64 callers on one connection", (0.95, 0.8), Load { clients: 1, depth: 64, is_shared: true, ..GETS }),
+        Row {
+            writer: Some(Load { setup: "CLIENT ORDER 1", clients: 2, ..SETS }),
+            ..row("GET, 64 x 32, with a writer", (0.8, 0.6), GETS)
+        },
+        row("MGET of 10", (0.95, 0.85), Load { operation: (MGET, 21), depth: 1, ..SETS }),
+        row("GET, no pipeline", (1.0, 0.97), Load { depth: 1, ..GETS }),
+        row("SET, no pipeline", (1.0, 0.97), Load { depth: 1, ..SETS }),
+        row("SET, 64 x 32", of_writes(0.65, 0.45), SETS),
+        row("9 GETs to 1 SET, 64 x 30", of_writes(0.55, 0.4), Load { operation: MIX, depth: 3, ..SETS }),
+        row("SET, 1 x 1000", of_writes(0.55, 0.35), Load { clients: 1, depth: 1000, ..SETS }),
+        row("SET, 64 x 8", of_writes(0.55, 0.4), Load { depth: 8, ..SETS }),
+        row("9 GETs to 1 SET, 1 x 100", of_writes(0.55, 0.4), Load { operation: MIX, clients: 1, depth: 10, ..SETS }),
+        row("MSET of 10", of_writes(0.6, 0.45), Load { operation: (MSET, 1), depth: 1, ..SETS }),
+        row("HSET, then LPUSH", (0.5, 0.3), jobs("HSET job:? data $; LPUSH queue ?")),
+        row("LPUSH, then HSET", (0.5, 0.3), jobs("LPUSH queue ?; HSET job:? data $")),
+        row("SET of Zipf keys", (0.35, 0.2), Load { operation: ("SET key:% $", 1), ..SETS }),
+        Row {
+            loads: [queued, Load { setup: "SELECT 1", ..queued }],
+            ..row("1,000 MULTIs, relative to a whole database", (0.3, 0.1), queued)
+        },
+    ]
+}
+
+/// Stores the keys that the reads ask for.
+fn preload(port: u16) {
+    let mut client = crate::resp::Client::connect(port);
+    client.ask("CLIENT ORDER 1");
+    let set = |number| [b"SET".to_vec(), format!("key:{number}").into(), vec![b'v'; 100]].to_vec();
+    client.exchange(&Vec::from_iter((0..KEYS).map(set)));
+}
+
+pub fn main() -> ExitCode {
+    let (counts, words): (Vec<String>, Vec<String>) =
+        arguments().into_iter().partition(|it| it.parse::<usize>().is_ok());
+    let counts = Vec::from_iter(counts.iter().flat_map(|it| it.parse()));
+    let mut table = Table::new(std::env::var("ROUNDS").map_or(5, |text| text.parse().expect("a number")));
+    for count in if counts.is_empty() { vec![2, 8, 64] } else { counts } {
+        let dir = tempfile::tempdir().expect("a directory");
+        let shards = Vec::from_iter((0..count).map(|number| format!("s{number}")));
+        let cluster =
+            Cluster::start(binary(), dir.path(), &Vec::from_iter(shards.iter().map(String::as_str)), 3, ["", ""], &[]);
+        shards.iter().for_each(|shard| cluster.await_health(shard));
+        let port = cluster.proxy_port;
+        preload(port);
+        for row in
+            rows(count).into_iter().filter(|row| words.is_empty() || words.iter().any(|it| row.name.contains(it)))
+        {
+            let rate = |load: &Load| {
+                std::thread::scope(|scope| {
+                    if let Some(writer) = row.writer {
+                        scope.spawn(move || writer.rate(port));
+                    }
+                    load.rate(port)
+                })
+            };
+            for round in 0..table.rounds() {
+                table.add(&format!("{count} shards: {}", row.name), row.target, alternate(round, &row.loads, rate));
+            }
+            table.print_rows();
+        }
+    }
     if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -37,7 +37,8 @@ const PACE_GROUPS: usize = 5;
 /// After a group was split for blocked clients, its lane runs this many requests alone, so that few attempts are wasted.
 const SINGLES_AFTER_SPLIT: u32 = 32;
 
-/// Requests for different shards share a group only up to this many shards, because a restart locks them one by one.
+/// Requests for different shards share a group only up to this many shards, because a restart locks them one by one. Batches are
+/// exempt, since nearly all of them need many shards, and those of a hot slot would otherwise run one at a time.
 const MERGED_SHARDS_MAX: usize = 8;
 /// A group that has that many passes over at most this many requests for other shards.
 const PASSED_MAX: usize = 4096;
@@ -348,7 +349,7 @@ impl TxnQueue {
         let own = ShardSet::of(shards);
         let is_held_up = self.held_up.range((own, 0)..=(own, u64::MAX)).next().is_some()
             || shards.iter().any(|shard| cluster.silent.contains(shard));
-        let is_separate = request.is_separate || shards.len() > MERGED_SHARDS_MAX;
+        let is_separate = request.is_separate || shards.len() > MERGED_SHARDS_MAX && !request.is_batch();
         if is_separate || is_held_up && !planted::is(Bug::SilentLaneMerged) { own } else { ShardSet::ANY }
     }
 
@@ -434,7 +435,7 @@ impl TxnQueue {
             && let Some((_, request)) = lane.range(from..).next()
         {
             let shards = cluster.shards_of(request);
-            if !forming.may_span(&shards) {
+            if !(forming.may_span(&shards) || request.is_batch() && key.slot.is_some()) {
                 from = request.number + 1;
                 passed += 1;
                 continue;

@@ -5,7 +5,7 @@ use super::*;
 
 impl Pair {
     /// A batch of commands. `a` and `b` stand for a key of each shard, and `other` for a second key of the participant.
-    fn batch(&self, id: u64, lines: &[&str]) -> TxnRequest {
+    pub(super) fn batch(&self, id: u64, lines: &[&str]) -> TxnRequest {
         let mut body = Vec::new();
         let mut slots = Vec::new();
         for line in lines {

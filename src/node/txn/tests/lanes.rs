@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::groups::Pair;
 use super::*;
 use crate::node::txn::queue::{ClusterState, Group, TxnQueue};
 
@@ -54,6 +55,20 @@ fn one_group_at_a_time_takes_the_requests_of_up_to_eight_shards() {
     assert_eq!(others(&second), [[2, 3, 4, 5, 6, 7, 8, 3]]);
     assert!(second[0].is_merged && !first[0].is_merged);
     assert_eq!(others(&lanes.end(&second[0])), [[9, 10, 9]]);
+}
+
+#[test]
+fn the_batches_of_a_hot_slot_share_a_group_whatever_their_shards() {
+    let (mut lanes, pair) = (Lanes::new(), Pair::new());
+    let first = lanes.send([2]);
+    for number in 2..5 {
+        let mut batch = TxnRequest { number, ..pair.batch(number, &["INCR a", "INCR b"]) };
+        batch.start.slots = [1].into_iter().chain(number as u16 * 20..).take(12).filter_map(Slot::new).collect();
+        let cluster = ClusterState { owner: &owner, silent: &lanes.silent, now: lanes.leader.now };
+        assert!(lanes.queue.admit(batch, &cluster).is_none());
+    }
+    assert!(lanes.send([]).is_empty());
+    assert_eq!(others(&lanes.end(&first[0])), [[40, 60, 80]]);
 }
 
 #[test]

@@ -72,6 +72,27 @@ fn the_slot_budget_follows_lock_conflicts() {
 }
 
 #[test]
+fn a_batch_goes_to_the_shard_of_a_hot_slot_unless_that_fails() {
+    let (mut w, c) = world(Level::NEWEST, "all", "PING");
+    let send = |w: &mut World, number: usize| {
+        let jobs = String::from_iter((0..4).map(|job| format!("DEL {}; DEL @b;", key_of(0, 10 + 4 * number + job))));
+        w.send_together(c, &format!("DEL @b; {jobs}"));
+        assert_eq!(w.commit_items(0, Pace::Grow), Some(0));
+    };
+    for number in 0..10 {
+        send(&mut w, number);
+        assert_eq!(w.only(), usize::from(number >= 7), "batch {number}");
+        assert_eq!(w.batch_sizes(), [8]);
+    }
+    w.read(c);
+    send(&mut w, 10);
+    let diverted = w.take(1);
+    w.refuse(1, &diverted, RefusalReason::RoundTrips, None);
+    assert_eq!((w.only(), w.batch_sizes()), (0, vec![8]));
+    assert_eq!(w.read(c), OK.repeat(9));
+}
+
+#[test]
 fn unanswered_items_follow_even_after_a_disconnect() {
     let (mut w, c) = world(Level::OLDEST, "4", &CROSS.repeat(40));
     w.frontend.client_broke(c);
@@ -150,7 +171,7 @@ fn a_subscriber_forms_batches_but_a_caching_client_does_not() {
 
 #[test]
 fn a_read_that_is_too_large_for_its_coordinator_goes_to_its_shards() {
-    let (mut w, c) = world(Level::OLDEST, "all", &format!("{CROSS} MGET @a @b; DEL @a"));
+    let (mut w, c) = world(Level::OLDEST, "4", &format!("{CROSS} MGET @a @b; DEL @a"));
     assert_eq!(w.commit_items(1, Pace::Singly), Some(3));
     let parts = w.answer_all("*1\r\n$-1\r\n");
     assert!(parts.len() == 2 && !parts.iter().any(Got::is_write));
