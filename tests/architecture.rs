@@ -134,8 +134,8 @@ const FILE_LINES_MAX: usize = 700;
 const LARGEST_TYPES: &[(&str, usize)] = &[
     ("node::Replica", 191),
     ("keyspace::Keyspace", 188),
-    ("proxy::Router", 179),
     ("proxy::Frontend", 164),
+    ("proxy::Router", 154),
     ("keyspace::Store", 150),
 ];
 /// The longest functions, by file, and their lines. These limits may only fall, and no other function may outgrow the last.

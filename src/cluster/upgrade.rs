@@ -116,7 +116,7 @@ pub fn name_of(proxy: &ProxyReport) -> String {
 mod tests {
     use super::*;
     use crate::topology::EvictionPolicy::{self, AllkeysLru, Noeviction};
-    use crate::topology::{ClusterId, ShardsConfig};
+    use crate::topology::{ClusterId, Release, Revision, ShardsConfig};
 
     fn catalog(policy: EvictionPolicy) -> Catalog {
         let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
@@ -133,7 +133,7 @@ mod tests {
         let report = serde_json::json!({
             "node": "n1", "revision": 1, "version": 1, "replicas": [replica], "memory_limit_bytes": limit_mib << 20,
         });
-        serde_json::from_value(report).unwrap()
+        NodeReport { cluster: Some(ClusterId(1)), release: Release::own(), ..serde_json::from_value(report).unwrap() }
     }
 
     fn check(policy: EvictionPolicy, report: &NodeReport) -> String {
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_node_above_its_limit_holds_the_catalog_back_and_names_the_limit_that_suffices() {
-        for (data_mib, limit_mib) in [(100, 100), (1500, 0)] {
+        for (data_mib, limit_mib) in [(100, 100), (101, 100), (1500, 0)] {
             assert_eq!(check(AllkeysLru, &report(data_mib, limit_mib)), "");
         }
         let of_cache = check(AllkeysLru, &report(160, 100));
@@ -157,8 +157,20 @@ mod tests {
         replaying.replicas[0].activity.is_unraised = true;
         let unopened = NodeReport { replicas: Vec::new(), ..report(0, 100) };
         for loading in [replaying, unopened] {
-            assert_eq!(check(AllkeysLru, &loading), "node `n1` has not caught up with shard a, so its size is unknown");
+            let text = check(AllkeysLru, &loading);
+            assert!(
+                text.starts_with("node `n1` has not caught up with shard a") && text.contains("--allow-eviction"),
+                "{text}"
+            );
             assert_eq!(check(Noeviction, &loading), "");
         }
+    }
+
+    #[test]
+    fn a_node_that_counts_prices_or_may_not_know_its_limit_does_not_pass() {
+        let previous = NodeReport { release: Release { level: Level::OLDEST, ..Release::own() }, ..report(1, 100) };
+        assert!(check(AllkeysLru, &previous).contains("cannot run beside"));
+        let behind = NodeReport { revision: Revision(0), ..report(1, 0) };
+        assert!(check(AllkeysLru, &behind).contains("its limit is unknown"));
     }
 }

@@ -55,16 +55,16 @@ bugs! {
     LockedSlotCovered,
     /// A grown page of `SCAN` loses its keys when it reaches another shard.
     GrownPageDropped,
-    /// The last read of a transaction without locks is not validated.
-    LastReadUnvalidated,
-    /// A round is validated although a slot has moved meanwhile.
-    MovedRoundTrusted,
-    /// The second fetch of a round may return stale versions.
-    SecondFetchWeak,
-    /// A round sends its reads before the first fetch of versions is answered.
-    ReadsBeforeVersions,
-    /// A round sends its second fetch of versions ahead of its reads.
-    VersionsBeforeReads,
+    /// A command or transaction that reads several shards is delivered although a part of it is flagged.
+ChangedMgetDelivered,
+/// A checked read that has followed its slot keeps the index of its first shard.
+MovedReadTrusted,
+/// A checked read gets its index when it is dispatched, not when it is accepted.
+IndexLearnedLate,
+/// A checked read of a key that has expired is not flagged.
+ExpiredReadUnflagged,
+/// A change in place does not flag the checked reads of its key.
+EditUnrecorded,
     /// Documents are equal only if their pieces are.
     JsonEqualByPieces,
     /// Finding a name in a large object is charged by the runs that it scans.

@@ -63,6 +63,7 @@ mod txn;
 mod value;
 
 pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
+pub use apply::checked_read::{begin_entry, is_unchanged_since, record_changes};
 pub use apply::exactly_once::record_slot;
 pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::queue_duties::QueueAttention;

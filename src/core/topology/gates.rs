@@ -40,7 +40,7 @@ gates! {
         LOGGED_MESSAGES_FROM,
         /// Every removal is dated by its key's last write, and slots list the recent removals of keys without a hash tag too.
         DATED_REMOVALS_FROM,
-        /// `WATCH` and the participants of a transaction report keys that are about to expire.
+        /// The participants of a transaction report keys that are about to expire.
         EXPIRY_WARNINGS_FROM,
         /// No consumer group has read more entries than its stream was given.
         READ_COUNTS_FROM,
@@ -48,6 +48,8 @@ gates! {
         IDLE_TIMES_FROM,
         /// A proxy without `--order` keeps the order of every pipeline. Below this level, a rolling upgrade keeps its rate.
         ORDERED_BY_DEFAULT_FROM,
+        /// A read can ask whether its keys are unchanged since a log index.
+        CHECKED_READS_FROM,
     }
 }
 

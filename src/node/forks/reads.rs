@@ -69,7 +69,7 @@ pub struct ForkedRead {
     pub after_writes: bool,
     pub at: ReadAt,
     pub state: Box<Keyspace>,
-    /// The log index of that state.
+    /// The log index of that state, with the mark of a checked read.
     pub index: LogIndex,
     pub _permit: Permit,
 }

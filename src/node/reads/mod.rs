@@ -49,6 +49,8 @@ pub struct WaitingRead {
     pub after_writes: bool,
     /// The minimum read index.
     pub floor: LogIndex,
+    /// For a checked read, the index after which a change of its keys flags it.
+    pub since: Option<LogIndex>,
     /// When the read arrived.
     pub came: Moment,
     pub deadline: Moment,
@@ -73,8 +75,8 @@ pub struct Ahead {
     pub index: LogIndex,
     /// The replies, concatenated.
     pub replies: Vec<u8>,
-    /// The end offset of each reply.
-    pub ends: Vec<usize>,
+    /// The end offset of each reply, and the index for its head.
+    pub ends: Vec<(usize, LogIndex)>,
 }
 
 /// Prefetches the keys of the first few reads into the CPU cache.
@@ -85,9 +87,9 @@ pub fn prefetch<'a>(keyspace: Option<&Keyspace>, reads: impl ExactSizeIterator<I
 }
 
 impl Ahead {
-    fn reply(&self, number: usize) -> Option<&[u8]> {
-        let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
-        self.ends.get(number).map(|end| &self.replies[start..*end])
+    fn reply(&self, number: usize) -> Option<(LogIndex, &[u8])> {
+        let start = number.checked_sub(1).map_or(0, |before| self.ends[before].0);
+        self.ends.get(number).map(|&(end, index)| (index, &self.replies[start..end]))
     }
 }
 
@@ -215,8 +217,8 @@ impl Reads {
             let ahead = ahead.filter(|ahead| ahead.index >= index);
             for (number, read) in reads.into_iter().enumerate() {
                 let ahead = ahead.as_ref().filter(|ahead| is_ahead && ahead.index >= read.floor);
-                if let Some((ahead, reply)) = ahead.and_then(|ahead| Some((ahead, ahead.reply(number)?))) {
-                    answer(&read, ahead.index, reply);
+                if let Some((index, reply)) = ahead.and_then(|ahead| ahead.reply(number)) {
+                    answer(&read, index, reply);
                 } else {
                     is_ahead = false;
                     self.wait_for(index.max(read.floor), read);
@@ -306,6 +308,7 @@ mod tests {
         WaitingRead {
             ticket,
             request: Vec::new(),
+            since: None,
             selection: Selection::DEFAULT,
             resp3: false,
             covers: false,
@@ -403,7 +406,7 @@ mod tests {
         let ahead = |index, count| Ahead {
             index: LogIndex(index),
             replies: b"abc"[..count].to_vec(),
-            ends: (1..=count).collect(),
+            ends: (1..=count).map(|end| (end, LogIndex(index))).collect(),
         };
         // The index that is confirmed, how many were read ahead, who is answered at once, who waits, and whether the next are answered.
         for (index, count, answered, waiting, next) in

@@ -120,6 +120,14 @@ impl AppliedLog {
         if let Machine::Data(keyspace) = &mut self.machine { is_open.then_some(keyspace) } else { None }
     }
 
+    /// Has the changes of keys recorded from now on, for checked reads.
+    #[inline]
+    pub(super) fn record_changes(&mut self) {
+        if let Machine::Data(keyspace) = &mut self.machine {
+            crate::keyspace::record_changes(keyspace, self.state_index);
+        }
+    }
+
     /// Like [`Self::keyspace_mut`], only for its search indexes. They stay when a fork's state is adopted.
     pub(super) fn indexed_keyspace(&mut self) -> Option<&mut Keyspace> {
         if let Machine::Data(keyspace) = &mut self.machine { Some(keyspace) } else { None }
@@ -383,6 +391,9 @@ impl AppliedLog {
         counts: &mut ReplicaCounts,
         turn: &mut Turn<'_>,
     ) -> EntryOutcome {
+        if let Machine::Data(keyspace) = &mut self.machine {
+            crate::keyspace::begin_entry(keyspace, part.index);
+        }
         match self.machine.apply_unless_slow(data, self.backlog.steps(), turn.scratch) {
             Ok(EntryOutcome::Nothing) => self.compare_sums(data, part, counts, turn.now),
             Ok(EntryOutcome::Moved) => {

@@ -275,7 +275,12 @@ impl Replica {
             RequestKind::Read(kind) if kind.covers && self.leaves_search_to_leader(request.body, turn) => {
                 context!(self, turn).refuse(request.ticket, RefusalReason::Loading);
             }
-            RequestKind::Read(kind) => self.reads.read(request, *kind, &mut self.migration, context!(self, turn)),
+            RequestKind::Read(kind) => {
+                if kind.is_checked {
+                    self.log.record_changes();
+                }
+                self.reads.read(request, *kind, &mut self.migration, context!(self, turn));
+            }
             RequestKind::Write(kind) => self.write(request, kind, turn),
         }
     }

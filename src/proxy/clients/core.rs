@@ -26,8 +26,6 @@ use crate::topology::ShardName;
 
 /// A proxy that can reach its cluster is ready within this time.
 const STARTING: Duration = Duration::from_millis(1500);
-/// A phase of a round of reads gets this fraction of a request's deadline, because the reads are sent again if it fails.
-const TIMEOUT_ONE_IN: u32 = 4;
 
 /// What a backend keeps in each client and in each request.
 pub trait BackendState: Sized + Debug + 'static {
@@ -148,15 +146,5 @@ impl<B: BackendState> Core<B> {
         write(&mut request.bytes);
         request.state = State::Ready;
         self.clients[id].enlist(&mut self.requests, request_key);
-    }
-
-    /// Whether a request is a part of a round's read or fetch.
-    pub fn is_of_round(&self, key: RequestKey) -> bool {
-        let Answer::Part(parent) = self.requests[key].answer else { return false };
-        matches!(&self.requests[parent].answer, Answer::Scatter(scatter) if scatter.is_of_round)
-    }
-
-    pub fn phase_timeout(&self) -> Duration {
-        self.env.settings().limits.request_deadline / TIMEOUT_ONE_IN
     }
 }

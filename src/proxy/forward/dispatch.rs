@@ -495,7 +495,10 @@ pub(super) fn head(
         slot: request.slot,
         epoch: request.slot.map_or(Epoch(0), |s| routing.epoch(s)),
         remaining_ms: u32::try_from(request.deadline.remaining(now).as_millis()).unwrap_or(u32::MAX),
-        floor: queue.floor(),
+        floor: match request.since() {
+            Some(_) if planted::is(Bug::IndexLearnedLate) => routing.applied(queue.shard()),
+            since => since.unwrap_or_else(|| queue.floor()),
+        },
         kind: request.kind(named),
     }
 }

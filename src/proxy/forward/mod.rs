@@ -36,7 +36,6 @@ mod write_ids;
 pub use self::accept::split_if_refused;
 pub use self::all_keys::AllKeys;
 pub use self::blocked::move_grant;
-pub use self::reply_memory::room_for;
 pub use self::request::PendingKind;
 pub use self::write_ids::large_replies::LARGE_REPLY_BYTES;
 
@@ -61,7 +60,7 @@ use crate::proxy::process::{
 use crate::proxy::routing::{Backend, BackendStats, ShardMap, SplitPlan, TickRate};
 use crate::random::Random;
 use crate::topology::gates::ORDERED_BY_DEFAULT_FROM;
-use crate::topology::{Level, ShardName, Slot, Spread};
+use crate::topology::{Level, LogIndex, ShardName, Slot, Spread};
 
 /// A timeout that is due within this time gets an extra tick.
 const SOON: Duration = Duration::from_millis(20);
@@ -113,8 +112,9 @@ impl ShardMap for RaftShards {
         self.nodes.catalog.as_ref().map_or(Spread::DEFAULT, |catalog| catalog.spread)
     }
 
-    fn routing_changes(&self) -> u64 {
-        self.nodes.routing.changes()
+    #[inline]
+    fn applied(&self, shard: ShardIndex) -> LogIndex {
+        self.nodes.routing.applied(shard)
     }
 
     fn is_any_down(&self, slots: impl Iterator<Item = Slot>) -> bool {
@@ -286,6 +286,11 @@ impl Backend for RaftShards {
             plan.write_part(args, part, &mut bytes);
         }
         request.fill_with(bytes);
+    }
+
+    #[inline]
+    fn check_read(request: &mut Request, shard: ShardIndex, since: LogIndex) {
+        request.backend.read.since = Some((shard, since));
     }
 
     fn uses_only(&mut self, core: &mut Core, client: ClientId, shard: ShardIndex) -> bool {

@@ -174,8 +174,5 @@ fn holds_up_another(core: &Core, key: RequestKey) -> bool {
     let parent = if let Answer::Part(parent) = request.answer { parent } else { key };
     let is_push = |it: &Request| it.state == State::Ready && it.body().starts_with(b">");
     let mut behind = core.requests.chain_from(core.requests[parent].next.some());
-    let has_others =
-        !core.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&core.requests[key]));
-    // The reads of a round are sent again if they fail.
-    has_others && !core.is_of_round(key)
+    !core.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&core.requests[key]))
 }

@@ -27,7 +27,6 @@ impl RaftShards {
     pub(super) fn extend_deadline(&mut self, core: &mut Core, key: RequestKey) {
         self.note_slow_commands(core, key);
         let now = core.env.now();
-        let phase_timeout = core.is_of_round(key).then(|| core.phase_timeout());
         let request = &mut core.requests[key];
         let Some(queue) = core.clients[request.client].backend.queue_mut(request.shard) else { return };
         if request.state == State::InFlight && request.backend.previous_in_queue.some().is_none() {
@@ -36,7 +35,7 @@ impl RaftShards {
                 queue.progress().note_congestion(request.accepted_at, now);
             }
         }
-        let timeout = phase_timeout.unwrap_or_else(|| core.env.settings().limits.timeout(request.body().len()));
+        let timeout = core.env.settings().limits.timeout(request.body().len());
         request.deadline.follow(*queue.progress(), request.accepted_at, timeout);
     }
 

@@ -6,7 +6,7 @@ use super::RaftShards;
 use super::write_ids::large_replies::ACKNOWLEDGMENT_TIMEOUT;
 use crate::protocol::errors;
 use crate::protocol::internal::frame::RefusalReason;
-use crate::proxy::clients::{Recourse, RequestKey};
+use crate::proxy::clients::RequestKey;
 use crate::proxy::forward::Core;
 use crate::proxy::process::{CommandClass, NodeIndex, ReplyRoom, ShardIndex};
 
@@ -46,7 +46,7 @@ impl RaftShards {
     ) -> Option<&'static str> {
         let request = &core.requests[key];
         if room != ReplyRoom::Later {
-            core.env.stats().memory_refusals.add(u64::from(!core.is_of_round(key)));
+            core.env.stats().memory_refusals.add(1);
             self.large_replies.add(request, bytes);
             let is_write = request.write && request.class != CommandClass::Read;
             return Some(if is_write { errors::REPLY_DROPPED } else { errors::PROXY_MEMORY });
@@ -61,12 +61,4 @@ impl RaftShards {
         self.recall_from(core, vec![key], |_| true);
         None
     }
-}
-
-/// Whether a long reply may be kept.
-#[inline(never)]
-pub fn room_for(core: &mut Core, key: RequestKey, bytes: usize, usual: Recourse) -> ReplyRoom {
-    // A round holds its other replies while it waits, so it gives up instead. Its reads are then sent in another way.
-    let recourse = if core.is_of_round(key) { Recourse::None } else { usual };
-    core.room_for_reply(key, bytes, recourse)
 }

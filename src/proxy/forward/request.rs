@@ -6,6 +6,7 @@ use super::Request;
 use super::all_keys::AllKeys;
 use super::read_order::Logging;
 use super::write_ids::WriteIds;
+use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Merge, resolve};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason};
 use crate::protocol::internal::identity::{CancelHow, Identity};
@@ -15,7 +16,7 @@ use crate::protocol::internal::split::{next_part, put_ordinal};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::proxy::clients::{Answer, RequestKey, Session};
 use crate::proxy::process::{NodeIndex, ShardIndex};
-use crate::topology::{LogTime, SessionId, Slot, WriteId};
+use crate::topology::{LogIndex, LogTime, SessionId, Slot, WriteId};
 
 /// A multi-key read larger than this counts as slow, even if each lookup is fast.
 const LIGHT_BYTES_MAX: usize = 64 * 1024;
@@ -85,6 +86,8 @@ pub struct ReadState {
     pub logging: Logging,
     /// How many nodes stopped responding while they had this read. Counted only for reads that may have been the cause.
     pub nodes_lost: u8,
+    /// For a checked read, its shard when it was accepted, and the highest index that was then known for that shard.
+    pub since: Option<(ShardIndex, LogIndex)>,
 }
 
 #[derive(Debug)]
@@ -187,16 +190,24 @@ impl Request {
         Some(Named { identity: *identity, retried: it.outcome_unknown, after })
     }
 
+    /// For a checked read, the index after which a change flags it. It means nothing to another shard, whose reply counts as flagged.
+    #[inline]
+    pub fn since(&self) -> Option<LogIndex> {
+        let (shard, since) = self.backend.read.since?;
+        (shard == self.shard || planted::is(Bug::MovedReadTrusted)).then_some(since)
+    }
+
     /// The kind that is sent to the node. `named` is the write ID, which every write has.
     #[inline]
-    pub const fn kind(&self, named: Option<Named>) -> RequestKind {
+    pub fn kind(&self, named: Option<Named>) -> RequestKind {
         let it = &self.backend;
         let Some(named) = named else {
             if matches!(it.kind, PendingKind::Listen) {
                 return RequestKind::Listen;
             }
             let covers = matches!(it.kind, PendingKind::AllKeys);
-            return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers });
+            let is_checked = self.since().is_some();
+            return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers, is_checked });
         };
         RequestKind::Write(match it.kind {
             PendingKind::CrossShard { is_transaction } => {

@@ -109,7 +109,6 @@ impl RaftShards {
         if is_exempt
             || core.backpressure.has_output_room(client, core.env.now())
                 && (matches!(request.answer, Answer::Batch(_))
-                    || core.is_of_round(key)
                     || pacing::is_in_window(client, request.shard, &core.requests))
         {
             return false;

@@ -184,7 +184,6 @@ impl<B: BackendFeatures> Frontend<B> {
     pub fn forget_client(&mut self, id: ClientId) {
         self.router.core.clients.end_waits(id, self.router.core.env.stats());
         self.router.forget_batch(id);
-        self.router.forget_run(id);
         let core = &mut self.router.core;
         let client = &mut core.clients[id];
         core.guard.forget(client.reference(id));

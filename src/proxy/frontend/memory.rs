@@ -111,9 +111,8 @@ impl<B: BackendFeatures> Frontend<B> {
     fn bytes_held_by(&self, id: ClientId) -> usize {
         let client = &self.router.core.clients[id];
         let requests = std::iter::successors(client.oldest(), |key| self.router.core.requests[*key].next.some());
-        let request_bytes: usize =
-            requests.chain(self.router.added_by_run(id)).map(|key| self.router.core.received_bytes(key)).sum();
-        client.buffered_bytes(self.router.core.env.now()) + request_bytes
+        let request_bytes: usize = requests.map(|key| self.router.core.received_bytes(key)).sum();
+        client.buffered_bytes(self.router.core.env.now()) + request_bytes + client.order.held_bytes()
     }
 
     /// Closes a few clients of a process whose memory is critical: those that hold the most, or else the newest. What a connection takes

@@ -17,7 +17,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
 use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
-use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, room_for, split_if_refused};
+use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, split_if_refused};
 use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
 use crate::proxy::routing::{Merged, Router, ShardMap, TickRate};
@@ -351,12 +351,12 @@ impl Frontend<RaftShards> {
     }
 
     /// Takes a shard's reply from its node to its client.
-    fn receive_reply(&mut self, node: NodeIndex, head: ReplyHead, body: &[u8], large: Option<Bytes>) {
+    fn receive_reply(&mut self, node: NodeIndex, mut head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, body.len()) else {
             return;
         };
         if body.len() >= LARGE_REPLY_BYTES {
-            let room = room_for(&mut self.router.core, key, body.len(), Recourse::Retry);
+            let room = self.router.core.room_for_reply(key, body.len(), Recourse::Retry);
             if room != ReplyRoom::Now {
                 return self.drop_reply(key, head, body.len(), room);
             }
@@ -364,7 +364,8 @@ impl Frontend<RaftShards> {
         if !self.router.backend.accept_reply(&mut self.router.core, key, node, body) {
             return;
         }
-        let request = &self.router.core.requests[key];
+        let request = &mut self.router.core.requests[key];
+        request.delivery.is_unchanged = head.take_mark();
         let (client, shard) = (request.client, request.shard);
         let is_too_large = request.backend.kind == PendingKind::AllKeys
             && !self.features.searches.admit_part(&request.answer, body.len());
@@ -402,7 +403,7 @@ impl Frontend<RaftShards> {
     /// Handles the end of a reply that was not kept.
     fn receive_skipped_reply(&mut self, node: NodeIndex, head: ReplyHead, bytes: usize) {
         if let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, bytes) {
-            let room = room_for(&mut self.router.core, key, bytes, Recourse::Lost);
+            let room = self.router.core.room_for_reply(key, bytes, Recourse::Lost);
             self.drop_reply(key, head, bytes, room);
         }
     }

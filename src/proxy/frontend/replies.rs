@@ -15,7 +15,19 @@ use crate::protocol::script::{split_keys_read, split_trace};
 use crate::proxy::clients::{Answer, ClientProtocol, RequestKey, ScriptAnswer, State};
 use crate::proxy::features::show_trace;
 use crate::proxy::process::{COPY_BYTES_MAX, CommandClass};
-use crate::proxy::routing::{Merged, wants_key_counts};
+use crate::proxy::routing::{Merged, hold_reply, next_reply, wants_key_counts};
+
+/// Passes a reply to its client's run, and delivers the replies that the run releases.
+#[inline(never)]
+fn deliver_checked<B: BackendFeatures>(frontend: &mut Frontend<B>, key: RequestKey, body: &[u8], large: Option<Bytes>) {
+    let id = frontend.router.core.requests[key].client;
+    hold_reply(&mut frontend.router, key, body, large);
+    let mut short = frontend.router.core.clients.take_buffer();
+    while let Some((key, long)) = next_reply(&mut frontend.router, id, &mut short) {
+        frontend.deliver(key, long.clone().as_deref().unwrap_or(&short), long);
+    }
+    frontend.router.core.clients.recycle(short);
+}
 
 impl<B: BackendFeatures> Frontend<B> {
     /// Handles the answer to a request. The request must no longer be in any queue.
@@ -36,13 +48,14 @@ impl<B: BackendFeatures> Frontend<B> {
                 if is_error(body) && !self.router.core.requests[parent].scatter_mut().tolerates_errors() {
                     self.router.note_error(key, body);
                 }
-                self.router.core.requests[key].keep_reply(body, large);
-                let scatter = self.router.core.requests[parent].scatter_mut();
-                scatter.missing -= 1;
-                match (scatter.missing, scatter.is_of_round) {
-                    (0, false) => self.parts_answered(parent),
-                    (0, true) => self.router.round_answered(parent),
-                    _ => {}
+                let part = &mut self.router.core.requests[key];
+                part.keep_reply(body, large);
+                let is_unchanged = part.delivery.is_unchanged;
+                let whole = &mut self.router.core.requests[parent];
+                whole.delivery.is_unchanged &= is_unchanged;
+                whole.scatter_mut().missing -= 1;
+                if whole.scatter_mut().missing == 0 {
+                    self.parts_answered(parent);
                 }
             }
             _ => self.answer_specially(key, body, large),
@@ -233,6 +246,9 @@ impl<B: BackendFeatures> Frontend<B> {
     fn deliver(&mut self, key: RequestKey, body: &[u8], large: Option<Bytes>) {
         let core = &mut self.router.core;
         let request = &core.requests[key];
+        if B::COORDINATES && request.delivery.read_number.is_some() {
+            return deliver_checked(self, key, body, large);
+        }
         // Time spent blocked does not count as latency.
         let took = (request.class != CommandClass::Blocking).then(|| core.env.now().since(request.accepted_at));
         let (id, command) = (request.client, request.command);

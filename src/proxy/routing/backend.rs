@@ -14,7 +14,7 @@ use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Core, Misplaced, Request, RequestKey};
 use crate::proxy::process::{ClientId, NodeIndex, OrderLimit, ServerStats, Settings, ShardIndex, WorkerStats};
-use crate::topology::{Level, Selection, ShardName, Slot, Spread};
+use crate::topology::{Level, LogIndex, Selection, ShardName, Slot, Spread};
 
 /// How often a worker needs a tick, from the most to the least frequent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,9 +44,9 @@ pub trait ShardMap {
         Spread::ALL
     }
 
-    /// A number that grows whenever a slot's owner changes.
-    fn routing_changes(&self) -> u64 {
-        0
+    /// The highest log index that a shard is known to have applied.
+    fn applied(&self, _shard: ShardIndex) -> LogIndex {
+        LogIndex(0)
     }
 
     /// Whether the shard of any of these slots has had no leader for a whole deadline. A request for it should hold up no others.
@@ -226,6 +226,9 @@ pub trait Backend: BackendState + ShardMap + BackendStats {
         plan.write_part(args, part, &mut bytes);
         request.fill_with(bytes);
     }
+
+    /// Makes a read ask its shard whether its keys are unchanged since a log index.
+    fn check_read(_request: &mut Request<Self>, _shard: ShardIndex, _since: LogIndex) {}
 
     /// Fills the request for a [transaction](crate::protocol::internal::transaction).
     fn fill_transaction(request: &mut Request<Self>, transaction: Vec<u8>) {

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::backend::Backend;
+use super::order::reads::add_to_run;
 use super::route::KeyLocation;
 use super::router::Router;
 use super::scatter::Scatter;
@@ -77,6 +78,9 @@ impl<B: Backend> Router<B> {
         let is_batching = B::COORDINATES && self.core.clients[self.core.requests[key].client].order.is_batching();
         match destination {
             Destination::Shard(location) if !is_batching => self.enqueue(key, location),
+            _ if self.core.clients[self.core.requests[key].client].order.is_reading() => {
+                add_to_run(self, key, destination)
+            }
             _ => self.enqueue_batched(key, destination),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::backend::Backend;
 use super::router::Router;
-use super::scatter::{PartReply, Scatter, merge_replies};
+use super::scatter::{PartReply, Scatter, merge_commands, merge_replies};
 use crate::protocol::command::CommandError;
 use crate::protocol::errors;
 use crate::protocol::outage::Outage;
@@ -50,6 +50,9 @@ impl<B: Backend> Router<B> {
             let replies: Vec<PartReply<'_>> = reply.collect();
             merged.replies = replies.len();
             merged.is_failed = match replies[..] {
+                _ if !merged.scatter.commands.is_empty() => {
+                    merge_commands(&merged.scatter.commands, &replies, &mut merged.bytes)
+                }
                 [only] => {
                     merged.bytes.extend_from_slice(only.bytes);
                     is_error(only.bytes)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::backend::Backend;
-use super::order::atomic::{keeps_whole, prefer_round};
+use super::order::atomic::{keeps_whole, prefer_check};
 use super::router::Router;
 use super::scatter::{Scatter, SplitPlan};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of};
@@ -140,7 +140,7 @@ impl<B: Backend> Router<B> {
             return self.split_by_key(id, spec, args);
         }
         if keeps_whole(self, id, spec, args) {
-            return prefer_round(self, id, spec, args)
+            return prefer_check(self, id, spec, args)
                 .err()
                 .unwrap_or_else(|| self.send_to_shard(id, spec, args, large));
         }

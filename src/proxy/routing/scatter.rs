@@ -36,8 +36,8 @@ pub struct Scatter {
     pub watched: Vec<Box<[u8]>>,
     /// For `SCAN`: the call whose pages the parts are.
     pub scan: Option<Box<Scan>>,
-    /// Whether it belongs to a round of validated reads, which decides whether its replies count.
-    pub is_of_round: bool,
+    /// For a transaction that only reads: how the reply to each command is merged, and from how many of the parts.
+    pub commands: Vec<(Self, usize)>,
 }
 
 impl Scatter {
@@ -53,13 +53,13 @@ impl Scatter {
             queued_in: None,
             watched: Vec::new(),
             scan: None,
-            is_of_round: false,
+            commands: Vec::new(),
         }
     }
 
     /// Whether a part may fail without failing a client's request. `INFO` succeeds without the key counts of a shard.
     pub const fn tolerates_errors(&self) -> bool {
-        self.info || self.is_of_round
+        self.info
     }
 
     /// Registers another outstanding part.
@@ -179,6 +179,22 @@ pub fn merge_replies(scatter: &Scatter, parts: &[PartReply<'_>], out: &mut Vec<u
     out.truncate(start);
     write_failure(scatter, parts, failed, out);
     true
+}
+
+/// Appends the reply to a transaction that only reads, or else the first error of a part. Returns whether it is an error.
+pub fn merge_commands(commands: &[(Scatter, usize)], mut parts: &[PartReply<'_>], out: &mut Vec<u8>) -> bool {
+    if let Some(failed) = failure(parts) {
+        out.extend_from_slice(failed.part.bytes);
+        return true;
+    }
+    ReplyWriter::new(out, false).array(commands.len());
+    for (scatter, count) in commands {
+        match parts.split_off(..*count).unwrap_or_default() {
+            [only] => out.extend_from_slice(only.bytes),
+            several => _ = merge_replies(scatter, several, out),
+        }
+    }
+    false
 }
 
 fn failure<'a>(parts: &[PartReply<'a>]) -> Option<Failed<'a>> {

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE, until_true};
+use crate::support::{Cluster, PATIENCE, until, until_true};
 
 /// Sends a request on a new connection, and returns the first line of the reply.
 fn ask(path: &Path, request: &str) -> String {
@@ -52,10 +52,12 @@ fn a_sentinel_client_finds_a_proxy_and_another_when_that_is_killed() {
 
     // What a client library does: ask each Sentinel in turn, and check the role of the server that it names.
     let increment = || {
-        let mut sentinel = addresses.iter().find_map(|address| Client::open(address, PATIENCE).ok()).unwrap();
-        let reply = sentinel.ask("sentinel get-master-addr-by-name mymaster");
-        let words: Vec<&str> = reply.split(' ').collect();
-        let mut master = Client::open(&format!("{}:{}", words[2], words[4]), PATIENCE).unwrap();
+        let mut master = until("a master that runs", || {
+            let mut sentinel = addresses.iter().find_map(|address| Client::open(address, PATIENCE).ok()).unwrap();
+            let reply = sentinel.ask("sentinel get-master-addr-by-name mymaster");
+            let words: Vec<&str> = reply.split(' ').collect();
+            Client::open(&format!("{}:{}", words[2], words[4]), PATIENCE).map_err(|error| error.to_string())
+        });
         assert!(master.ask("role").contains("master"));
         master.ask("incr n")
     };

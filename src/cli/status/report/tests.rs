@@ -179,7 +179,7 @@ fn a_node_with_a_wrong_clock_is_told_of() {
     let report = gathered.answers[0].report.as_mut().unwrap();
     (report.clock.off_ms, report.clock.is_far) = (-60_000, true);
     let table = StatusReport::of(&gathered).table();
-    assert!(table.contains("yes, but its clock is 1 min behind the others: it leads no shard"), "{table}");
+    assert!(table.contains("yes, but its clock is 60 s behind the others: it leads no shard"), "{table}");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn the_step_limit_is_shown_unless_it_is_the_default() {
     assert!(serde_json::to_value(StatusReport::of(&gathered)).unwrap().get("script_steps").is_none());
     gathered.catalog.as_mut().unwrap().script_steps = Some(20_000_000);
     let report = StatusReport::of(&gathered);
-    assert!(report.table().contains("\nscript step limit: 20000000 (the default is 15000000)\n"));
+    assert!(report.table().contains("\nscript step limit: 20000000 (the default is 15000000, and "));
     assert_eq!(serde_json::to_value(report).unwrap()["script_steps"], 20_000_000);
 }
 

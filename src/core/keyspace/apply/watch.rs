@@ -10,14 +10,12 @@
 
 use crate::keyspace::call::{CommandResult, ReadCall};
 use crate::keyspace::store::full_key::FullKey;
-use crate::keyspace::store::record::Record;
 use crate::keyspace::store::slot_data::Removal;
 use crate::keyspace::value::{Collection, Hash, ValueType};
 use crate::keyspace::{KeyWriter, Store};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::transaction::EXPIRES_SOON;
 use crate::random::Random;
-use crate::topology::gates::{DATED_REMOVALS_FROM, EXPIRY_WARNINGS_FROM};
+use crate::topology::gates::DATED_REMOVALS_FROM;
 use crate::topology::history::{WATCH_BOUNDS_FROM, WATCH_EXACT_FROM};
 use crate::topology::{Database, LogTime};
 
@@ -25,8 +23,6 @@ use crate::topology::{Database, LogTime};
 const DIGEST: u64 = 1 << 61;
 /// Marks the bound, or the state, of an absent key. No version is this high.
 const ABSENT: u64 = 1 << 62;
-/// A key that expires within this time may already be gone by another shard's clock.
-const SOON_MS: u64 = 10;
 
 /// `WATCH` as its shard answers it: a number for each key.
 pub fn watch(call: &mut ReadCall<'_>) -> CommandResult {
@@ -35,9 +31,7 @@ pub fn watch(call: &mut ReadCall<'_>) -> CommandResult {
     for key in keys {
         let state = call.keyspace.watch_state(database, key).unwrap_or_default();
         let bound = || ABSENT | (call.keyspace.slot_version(database.slot(key)).unwrap_or_default() + 1);
-        let warning =
-            if call.keyspace.expires_soon(FullKey::new(database, key), call.clock) { EXPIRES_SOON } else { 0 };
-        call.reply.integer(if state & ABSENT == 0 { state | warning } else { bound() } as i64);
+        call.reply.integer(if state & ABSENT == 0 { state } else { bound() } as i64);
     }
     Ok(())
 }
@@ -102,13 +96,6 @@ impl Store {
     pub(in crate::keyspace) fn tracks_removal_of(&self, key: FullKey<'_>) -> bool {
         let is_tagged = || self.level() >= WATCH_EXACT_FROM && memchr::memchr(b'{', key.bytes).is_some();
         !key.database.is_whole() && (self.level() >= DATED_REMOVALS_FROM || is_tagged())
-    }
-
-    /// Whether a key that [its state](Self::watch_state) shows as present, or a field of it, has expired by `clock` or is about to.
-    fn expires_soon(&self, key: FullKey<'_>, clock: LogTime) -> bool {
-        let [logged_ms, now_ms] = [self.log_time(), clock].map(|time| self.time_of(Some(key), time).now_ms);
-        let expires = |record: &Record| now_ms > 0 && record.expires_between(logged_ms, now_ms + SOON_MS);
-        self.level() >= EXPIRY_WARNINGS_FROM && self.live(key, self.log_time()).is_some_and(expires)
     }
 }
 
@@ -232,13 +219,5 @@ mod tests {
         let lines = lines.each_ref().map(String::as_str);
         assert!(survives([9, 9], &lines[..1], &lines[1..]));
         assert!(!survives([8, 8], &lines[..1], &lines[1..]), "old logs replay as they were applied");
-    }
-
-    #[test]
-    fn a_key_that_is_about_to_expire_is_marked() {
-        let mut keyspace = keyspace(EXPIRY_WARNINGS_FROM);
-        apply(&mut keyspace, 100, "SET {t}k 1 PX 100");
-        let is_marked = |clock| read(&keyspace, clock, "WATCH {t}k").contains(":-");
-        assert_eq!([150, 195].map(is_marked), [false, true]);
     }
 }

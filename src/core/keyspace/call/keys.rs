@@ -1,7 +1,7 @@
 //! [`KeyWriter`]: the primitives on which all write commands are built.
 //!
 //! Every change to a key passes through here, and is reported to the parts that follow changes: the undo log, the slot's migration, blocked
-//! clients, indexes and subscribers. A key passed as plain bytes belongs to the selected database.
+//! clients, indexes, checked reads and subscribers. A key passed as plain bytes belongs to the selected database.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -126,6 +126,7 @@ impl KeyWriter<'_> {
         self.state.blocking.note_ready(key);
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
         self.state.indexes.mark(key, slot, position);
+        self.state.store.changes.note_key(position);
         let old = self.state.store.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
         self.state.recorder.changed(key, self.scope.writer);
         match old {
@@ -157,6 +158,9 @@ impl KeyWriter<'_> {
             return None;
         }
         self.entry.journal.keep_value(&self.state.store, key);
+        if !planted::is(Bug::EditUnrecorded) {
+            self.state.store.changes.note_key(position);
+        }
         if !planted::is(Bug::IndexMissesEdit) {
             self.state.indexes.mark(key, slot, position);
         }
@@ -321,6 +325,7 @@ impl KeyWriter<'_> {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
         self.entry.journal.keep_expiry(&self.state.store, key);
+        self.state.store.changes.note_key(position);
         if self.state.moves.is_tracking(slot) {
             self.note_edit(slot, key);
         }
@@ -356,6 +361,7 @@ impl KeyWriter<'_> {
         self.state.recorder.changed(key, self.scope.writer);
         self.state.blocking.note_removed(key);
         self.state.indexes.mark(key, slot, position);
+        self.state.store.changes.note_key(position);
         let is_tracked = self.tracks_removal_of(key);
         self.state.store.change(slot, key.database, |data| {
             if is_tracked {
@@ -405,6 +411,7 @@ impl KeyWriter<'_> {
         {
             let position = record.position;
             let due = self.state.moves.is_tracking(slot).then(|| Key::new(record.key()));
+            self.state.store.changes.note_key(position);
             let before = due.and_then(|key| self.note_edit(slot, FullKey::new(database, key.as_bytes())));
             match self.state.store.change(slot, database, |data| data.remove_one_expired(now, left, removal)) {
                 Some(Expired::Key(record)) => {

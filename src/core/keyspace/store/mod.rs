@@ -9,6 +9,7 @@ pub(super) mod address;
 mod big_keys;
 pub(super) mod cache_usage;
 pub(super) mod ceiling;
+mod changes;
 pub(super) mod cold;
 pub(super) mod defragment;
 pub(super) mod fields;
@@ -41,6 +42,7 @@ use crate::protocol::reports::key_counts::KeyCounts;
 use crate::topology::{Database, Epoch, Level, LogTime, SLOT_COUNT, Slot};
 use cache_usage::CacheUsage;
 use ceiling::{Ceiling, WriteGate};
+use changes::Changes;
 use cold::{Reader, View};
 use full_key::FullKey;
 use limits::ValueLimits;
@@ -68,6 +70,8 @@ pub struct Store {
     /// May block only while a fork runs a request with blocking reads.
     reader: Reader,
     sizing: LocalSizing,
+    /// A `KeyWriter` notes the keys here. Not replicated, and not shared with a fork.
+    pub(super) changes: Changes,
 }
 
 /// The replicated state that holds for all slots of a store.
@@ -99,6 +103,7 @@ impl Store {
             view: None,
             reader: Reader::default(),
             sizing: LocalSizing::default(),
+            changes: Changes::default(),
         }
     }
 
@@ -115,6 +120,7 @@ impl Store {
             view: self.view.clone(),
             reader: Reader::default(),
             sizing: self.sizing.clone(),
+            changes: Changes::default(),
         }
     }
 
@@ -380,6 +386,7 @@ impl Store {
         let data = data.into();
         debug_assert!(self.slots[slot.index()].is_none(), "a slot's data is taken out before other data comes in");
         self.totals.add(slot, &data);
+        self.changes.note_slot(slot);
         if self.is_tiered() {
             self.cache += data.cache_usage();
         }

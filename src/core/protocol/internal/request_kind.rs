@@ -27,6 +27,8 @@ pub struct ReadKind {
     pub after_writes: bool,
     /// Whether it is a command over all keys, prefixed with the [slots](super::coverage) that it should cover.
     pub covers: bool,
+    /// Whether its reply is [marked](super::frame::ReplyHead::mark_unchanged) if none of its keys has changed after the request's `floor`.
+    pub is_checked: bool,
 }
 
 /// A request that is appended to the log. The write ID may be absent if the sender never retries.

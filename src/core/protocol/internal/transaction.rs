@@ -13,8 +13,6 @@ use crate::protocol::resp::request::{Args, Span, parse_first, write_array};
 use crate::topology::{Database, Selection};
 
 const WITH_DATABASES: u32 = 1 << 31;
-/// Set in a version that `WATCH` returns if the key is about to expire. It is not part of the version.
-pub const EXPIRES_SOON: u64 = 1 << 63;
 
 /// A watched key: its database, its bytes, its version.
 pub type Watched<'a> = (Database, &'a [u8], u64);

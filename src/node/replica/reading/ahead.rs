@@ -1,10 +1,12 @@
 //! Executes a leader's `strong` reads while their ReadIndex request is in flight, so that its response only has to
 //! release the replies.
 
-use super::{ReadPath, execute, must_wait};
+use super::ReadPath;
+use super::execution::{execute, must_wait, reply_index};
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt};
 use crate::node::reads::{Ahead, prefetch};
 use crate::node::replica::{AppliedLog, Context, Migration};
+use crate::protocol::resp::request::Args;
 use crate::topology::Database;
 
 /// The size limit for speculative replies. Further reads wait for the ReadIndex response.
@@ -47,7 +49,7 @@ impl ReadPath {
             if cx.log.take_read_nothing() {
                 break;
             }
-            ends.push(replies.len());
+            ends.push((replies.len(), reply_index(cx.log, read.since, Args::new(&read.request, cx.turn.spans), at)));
             if replies.len() > AHEAD_BYTES_MAX {
                 break;
             }

@@ -8,10 +8,12 @@
 //!   startup.
 
 mod ahead;
+mod execution;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use self::execution::{NotRead, execute, must_wait, reply_index};
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained, is_search};
@@ -27,8 +29,8 @@ use crate::node::reads::{Reads, WaitingRead, prefetch};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::ReadKind;
-use crate::protocol::resp::request::Span;
-use crate::protocol::script::{is_read_call, may_have_calls};
+use crate::protocol::resp::request::Args;
+use crate::protocol::script::is_read_call;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};
 
 /// A replica counts as orphaned after this long without a leader. An election takes less.
@@ -47,6 +49,7 @@ struct ReadRequest<'a> {
     selection: Selection,
     covers: bool,
     after_writes: bool,
+    since: Option<LogIndex>,
     at: Option<SlotEpoch>,
     ticket: Ticket,
     deadline: Moment,
@@ -141,21 +144,87 @@ impl ReadPath {
         cx: &mut Context<'_, '_>,
     ) {
         let &Incoming { head, body, ticket, deadline, permit } = request;
-        let (ReadKind { after_writes, covers }, selection) = (kind, head.selection);
+        let (ReadKind { after_writes, covers, .. }, selection) = (kind, head.selection);
+        let since = (kind.is_checked && head.level == ReadLevel::Strong).then_some(head.floor);
+        let wait = match self.needs_index(head, after_writes, cx) {
+            Ok(wait) => wait,
+            Err(reason) => return cx.refuse(ticket, reason),
+        };
+        if !wait {
+            let (resp3, at) = (head.resp3, known(head));
+            let asked =
+                ReadRequest { body, resp3, selection, covers, after_writes, since, at, ticket, deadline, permit };
+            if self.deferred.contains(&ClientKey::of(&ticket)) {
+                return self.defer(asked, cx);
+            }
+            let clock = cx.clock();
+            self.answer(asked, clock, migration, cx);
+            return;
+        }
+        if self.count() >= READS_WAITING_MAX {
+            return cx.refuse(ticket, RefusalReason::Busy);
+        }
+        // A refusal at its position in the log would come after later writes have overtaken it (in order, R1).
+        let Some(sources) = (if after_writes { pin_source(body, cx) } else { Some(Vec::new()) }) else {
+            return cx.refuse(ticket, RefusalReason::NoSource);
+        };
+        let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
+        let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
+        let came = cx.turn.now;
+        let held = (sources, permit.transfer());
+        let mut read = WaitingRead {
+            ticket,
+            request,
+            resp3,
+            selection,
+            covers,
+            at,
+            after_writes,
+            floor,
+            since,
+            came,
+            deadline,
+            held,
+        };
+        if planted::is(Bug::WaitingReadLosesDatabase) {
+            read.selection = Selection::DEFAULT;
+        }
+        match head.level {
+            level if after_writes => {
+                // The entry before this read is proposed after the read arrived, so its commit confirms leadership as ReadIndex would.
+                // Later writes go into a separate entry.
+                if level == ReadLevel::Strong && cx.proposals.is_empty() {
+                    cx.propose_tick(cx.clock());
+                }
+                self.after_proposals.push((cx.proposals.seal(), read));
+            }
+            ReadLevel::Strong | ReadLevel::Any => self.waiting.ask(read),
+            ReadLevel::Session => self.waiting.wait_for(floor, read),
+        }
+    }
+
+    /// Whether a read has to wait for a log index before the state satisfies its read level, or why it is refused.
+    #[inline(always)]
+    fn needs_index(
+        &mut self,
+        head: &RequestHead,
+        after_writes: bool,
+        cx: &mut Context<'_, '_>,
+    ) -> Result<bool, RefusalReason> {
         let leads = cx.log.group().leads_surely();
         if after_writes && !leads {
-            return cx.refuse(ticket, RefusalReason::NotLeader);
+            return Err(RefusalReason::NotLeader);
         }
-        let wait = match head.level {
+        Ok(match head.level {
             _ if after_writes => true,
             // ReadIndex needs a leader. The proxy may know one.
             ReadLevel::Strong if cx.log.group().leader().is_none() => {
-                return cx.refuse(ticket, RefusalReason::Behind);
+                return Err(RefusalReason::Behind);
             }
             ReadLevel::Strong
                 if !leads && (cx.log.backlog().is_stuck_on_disk(cx.turn.now) || !cx.log.group().is_proven()) =>
             {
-                return cx.refuse(ticket, RefusalReason::Behind);
+                return Err(RefusalReason::Behind);
             }
             ReadLevel::Strong if self.has_lease(head.floor, cx.log, cx.turn.now) => {
                 cx.counts.lease_reads += 1;
@@ -175,55 +244,8 @@ impl ReadPath {
                 cx.counts.orphan_reads += 1;
                 false
             }
-            ReadLevel::Session | ReadLevel::Any => return cx.refuse(ticket, RefusalReason::Behind),
-        };
-        if !wait {
-            let asked = ReadRequest {
-                body,
-                resp3: head.resp3,
-                selection,
-                covers,
-                after_writes,
-                at: known(head),
-                ticket,
-                deadline,
-                permit,
-            };
-            if self.deferred.contains(&ClientKey::of(&ticket)) {
-                return self.defer(asked, cx);
-            }
-            let clock = cx.clock();
-            self.answer(asked, clock, migration, cx);
-            return;
-        }
-        if self.count() >= READS_WAITING_MAX {
-            return cx.refuse(ticket, RefusalReason::Busy);
-        }
-        // A refusal at its position in the log would come after later writes have overtaken it (in order, R1).
-        let Some(sources) = (if after_writes { pin_source(body, cx) } else { Some(Vec::new()) }) else {
-            return cx.refuse(ticket, RefusalReason::NoSource);
-        };
-        let (request, resp3, at) = (body.to_vec(), head.resp3, known(head));
-        let floor = if head.level == ReadLevel::Any { LogIndex(0) } else { head.floor };
-        let came = cx.turn.now;
-        let held = (sources, permit.transfer());
-        let mut read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, held };
-        if planted::is(Bug::WaitingReadLosesDatabase) {
-            read.selection = Selection::DEFAULT;
-        }
-        match head.level {
-            level if after_writes => {
-                // The entry before this read is proposed after the read arrived, so its commit confirms leadership as ReadIndex would.
-                // Later writes go into a separate entry.
-                if level == ReadLevel::Strong && cx.proposals.is_empty() {
-                    cx.propose_tick(cx.clock());
-                }
-                self.after_proposals.push((cx.proposals.seal(), read));
-            }
-            ReadLevel::Strong | ReadLevel::Any => self.waiting.ask(read),
-            ReadLevel::Session => self.waiting.wait_for(floor, read),
-        }
+            ReadLevel::Session | ReadLevel::Any => return Err(RefusalReason::Behind),
+        })
     }
 
     /// Whether a `strong` read may be served immediately: the lease holds and everything committed is applied. It may not overtake waiting
@@ -261,7 +283,7 @@ impl ReadPath {
         match execute(cx.log, body, covers, at, cx.turn.spans, cx.turn.scratch) {
             Ok(Read::Answered) => {
                 cx.counts.reads += 1;
-                cx.reply(ticket, cx.log.state_index());
+                cx.reply(ticket, reply_index(cx.log, asked.since, Args::new(body, cx.turn.spans), at));
             }
             Ok(Read::NotOwner(slot)) => {
                 migration.redirect_or_hold(ticket, slot, deadline, cx);
@@ -294,10 +316,9 @@ impl ReadPath {
         }
         let parsed = cx.log.keyspace().zip(parse_read(body, covers, cx.turn.spans));
         let is_search = parsed.as_ref().is_some_and(|(_, (_, args))| is_search(*args));
-        let Some(state) = parsed.map(|(keyspace, (_, args))| keyspace.fork_for_read(args, at.selection)) else {
-            return refuse_read(ticket, RefusalReason::NoReplica, cx);
-        };
-        let (state, index) = (Box::new(state), cx.log.state_index());
+        let Some((keyspace, (_, args))) = parsed else { return refuse_read(ticket, RefusalReason::NoReplica, cx) };
+        let state = Box::new(keyspace.fork_for_read(args, at.selection));
+        let index = reply_index(cx.log, asked.since, args, at);
         self.slow.add(ForkedRead {
             ticket,
             deadline,
@@ -345,12 +366,24 @@ impl ReadPath {
 
     /// Queues a read behind the entries that are about to be proposed.
     fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
-        let ReadRequest { body, resp3, selection, covers, at, ticket, deadline, .. } = asked;
+        let ReadRequest { body, resp3, selection, covers, since, at, ticket, deadline, .. } = asked;
         let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
         let after_writes = true;
         let held = (pin_source(body, cx).unwrap_or_default(), asked.permit.transfer());
-        let read =
-            WaitingRead { ticket, request, resp3, selection, covers, at, after_writes, floor, came, deadline, held };
+        let read = WaitingRead {
+            ticket,
+            request,
+            resp3,
+            selection,
+            covers,
+            at,
+            after_writes,
+            floor,
+            since,
+            came,
+            deadline,
+            held,
+        };
         self.after_proposals.push((cx.proposals.seal(), read));
     }
 
@@ -439,6 +472,7 @@ impl ReadPath {
                 selection: read.selection,
                 covers: read.covers,
                 after_writes: read.after_writes,
+                since: read.since,
                 at: read.at,
                 ticket: read.ticket,
                 deadline: read.deadline,
@@ -639,52 +673,4 @@ fn pin_source(body: &[u8], cx: &mut Context<'_, '_>) -> Option<Vec<SourcePin>> {
 fn refuse_read(ticket: Ticket, reason: RefusalReason, cx: &mut Context<'_, '_>) -> bool {
     cx.refuse(ticket, reason);
     false
-}
-
-/// Why a read was not executed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum NotRead {
-    /// It needs a fork.
-    Slow,
-    /// It is malformed, or there is no keyspace.
-    Impossible,
-}
-
-/// Executes a read and appends its reply.
-fn execute(
-    log: &AppliedLog,
-    body: &[u8],
-    covers: bool,
-    at: ReadAt,
-    spans: &mut Vec<Span>,
-    out: &mut Vec<u8>,
-) -> Result<Read, NotRead> {
-    let (Some(keyspace), Some((wanted, args))) = (log.keyspace(), parse_read(body, covers, spans)) else {
-        return Err(NotRead::Impossible);
-    };
-    let slow_steps = log.backlog().steps().slow_steps();
-    log.take_read_nothing();
-    let start = out.len();
-    let read = contained(|| match wanted {
-        _ if keyspace.disk().is_cold_read(args, at.selection) => {
-            keyspace.disk().foreign_slot_of(args, at.selection).map(Read::NotOwner)
-        }
-        None => keyspace.read_unless_slow(args, at, slow_steps, out),
-        Some(wanted) if is_search(args) => Some(keyspace.search_unless_slow(&wanted, args, at, slow_steps, out)),
-        Some(_) if keyspace.is_slow_read(args, at, slow_steps) => None,
-        Some(wanted) => Some(keyspace.read_covering(&wanted, args, at, out)),
-    });
-    let read = read.unwrap_or_else(|panic| {
-        keyspace.fail_read(&panic, args, out, start);
-        Some(Read::Answered)
-    });
-    keyspace.count_reply(at.selection.database, args, out.len() - start);
-    log.charge_script_steps();
-    read.ok_or(NotRead::Slow)
-}
-
-/// Whether the state would answer by the rules of an old release, or the read is a script and the node's script budget is exhausted.
-#[inline]
-fn must_wait(log: &AppliedLog, request: &[u8]) -> bool {
-    log.is_unraised() || !log.backlog().may_run_scripts() && may_have_calls(request)
 }

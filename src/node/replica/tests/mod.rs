@@ -48,7 +48,7 @@ use crate::topology::{
 
 const SHARD: ShardId = ShardId(1);
 const WRITE: RequestKind = RequestKind::Write(WriteKind::Command(None));
-const FOLLOWS: RequestKind = RequestKind::Read(ReadKind { after_writes: true, covers: false });
+const FOLLOWS: RequestKind = RequestKind::Read(ReadKind { after_writes: true, covers: false, is_checked: false });
 const LEASE_TICKS: usize = 18;
 
 #[derive(Default)]

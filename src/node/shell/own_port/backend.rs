@@ -508,7 +508,9 @@ fn send(core: &mut Core<OwnReplicas>, key: RequestKey, follows: Follows, serial:
         _ if let Some(name) = request.backend.wait => RequestKind::Write(WriteKind::Block(named(name))),
         (_, true) => RequestKind::Write(WriteKind::Transaction(None)),
         (true, false) => RequestKind::Write(WriteKind::Command(None)),
-        (false, false) => RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false }),
+        (false, false) => {
+            RequestKind::Read(ReadKind { after_writes: follows == Follows::Writes, covers: false, is_checked: false })
+        }
     };
     Sent { head: head(core, key, id, kind, serial), body_of: Some(key) }
 }

@@ -96,7 +96,7 @@ fn a_write_goes_when_the_reads_before_it_are_answered_and_later_reads_follow_it(
         rest.iter().map(|sent| sent.head.kind).collect::<Vec<_>>(),
         [
             RequestKind::Write(WriteKind::Command(None)),
-            RequestKind::Read(ReadKind { after_writes: true, covers: false })
+            RequestKind::Read(ReadKind { after_writes: true, covers: false, is_checked: false })
         ]
     );
     assert_eq!(rest[1].head.floor, LogIndex(7));

@@ -92,7 +92,7 @@ fn a_volatile_policy_takes_what_it_can_make_up_for_and_is_out_of_memory_then() {
     fill(&mut trio, "more", 500, &[]);
     let asked = fill(&mut trio, "last", 1, &[]);
     assert!(trio.reply(asked[0]).unwrap().starts_with("-OOM "));
-    assert_eq!((hits(&mut trio, 0, "expiring", 20), keys(&trio)), (0, [21; 3]));
+    assert_eq!((hits(&mut trio, 0, "expiring", 20), keys(&trio)), (0, [22; 3]));
 }
 
 #[test]

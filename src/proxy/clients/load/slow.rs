@@ -95,9 +95,9 @@ impl<B: BackendState> Core<B> {
     }
 }
 
-/// Whether its parts are those of `INFO` or of a round's own requests, which the client did not send.
+/// Whether its parts are those of `INFO`, which the client did not send.
 fn is_internal<B: BackendState>(parent: &Request<B>) -> bool {
-    matches!(&parent.answer, Answer::Scatter(scatter) if scatter.info || scatter.is_of_round && parent.cost_bytes == 0)
+    matches!(&parent.answer, Answer::Scatter(scatter) if scatter.info)
 }
 
 fn lacks_one_part<B: BackendState>(parent: &Request<B>) -> bool {

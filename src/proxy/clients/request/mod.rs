@@ -19,6 +19,7 @@ use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandRow};
 use crate::protocol::internal::frame::ReadLevel;
+use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::script::Sha;
 use crate::proxy::process::{COPY_BYTES_MAX, Callee, ClientId, CommandClass, INTERNAL_CLIENT, ShardIndex};
 use crate::proxy::routing::Scatter;
@@ -120,6 +121,10 @@ pub struct Delivery {
     pub publishes: bool,
     /// Whether it only keeps later replies back, until the registry has the script of an `EVAL`.
     pub is_placeholder: bool,
+    /// For a checked read, its number in its client's run. Its reply is held until the run releases it.
+    pub read_number: Option<u16>,
+    /// Whether its replica, or those of all its parts, have found its keys unchanged.
+    pub is_unchanged: bool,
 }
 
 /// One request, or one part of one.
@@ -222,6 +227,15 @@ impl<B: BackendState> Request<B> {
     #[inline]
     pub fn body(&self) -> &[u8] {
         self.large.as_deref().unwrap_or(&self.bytes)
+    }
+
+    /// The body of a command or an `EXEC`, tagged with its format.
+    pub fn request_body(&self) -> RequestBody<'_> {
+        if matches!(self.answer, Answer::Exec(_)) {
+            RequestBody::Transaction(self.body())
+        } else {
+            RequestBody::Command(self.body())
+        }
     }
 
     /// Whether its reply may be much larger than the request.

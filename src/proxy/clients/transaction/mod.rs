@@ -19,7 +19,7 @@ use super::session::Session;
 use crate::protocol::command::{
     Category, CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
 };
-use crate::protocol::internal::transaction::{EXPIRES_SOON, put, put_select};
+use crate::protocol::internal::transaction::{put, put_select};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array_elements, integer, is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array};
@@ -254,7 +254,7 @@ impl Transaction {
     fn watch<'a>(&mut self, database: Database, versions: impl Iterator<Item = (&'a [u8], u64)>) {
         for (key, version) in versions {
             if let Entry::Vacant(location) = self.watched.entry((database, key.into())) {
-                location.insert(version & !EXPIRES_SOON);
+                location.insert(version);
                 self.bytes = self.bytes_with(key.len());
                 self.note_slot(database.slot(key));
             }

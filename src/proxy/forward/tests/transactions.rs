@@ -110,7 +110,7 @@ fn commands_of_the_connection_are_carried_out_if_the_shard_carried_out_its_own()
     let c = w.client();
     let set = format!("SET {} v", key_of(0, 1));
     let lines =
-        ["MULTI", "PING", &set, "CLIENT SETNAME me", "CLIENT GETNAME", "SELECT 1", "UNWATCH", "EXEC", "CLIENT GETNAME"];
+        ["MULTI", "PING", &set, "CLIENT SETNAME me", "CLIENT GETNAME", "SELECT 0", "UNWATCH", "EXEC", "CLIENT GETNAME"];
     w.says(c, &lines);
     let got = w.take(0);
     assert_eq!(transaction(&got).1, std::slice::from_ref(&set));

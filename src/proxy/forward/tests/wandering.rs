@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::moves::slot_of;
 use super::*;
 use crate::protocol::internal::split::next_part;
+use crate::protocol::internal::txn::batch;
 use crate::protocol::resp::request::{Span, parse_array};
 use crate::topology::{Epoch, SlotLocation, SlotRange};
 
@@ -197,6 +198,11 @@ impl Cluster {
     }
 
     fn write(&mut self, w: &mut World, at: usize, got: &Got, shard: usize, dice: &mut Dice) {
+        if matches!(got.head.kind, RequestKind::CrossShard(kind) if kind.is_transaction) {
+            // A batch, whose items then come one by one.
+            let reply = batch::encode_reply(batch::Pace::Singly, &[]);
+            return self.answer(w, at, got, 1, str::from_utf8(&reply).unwrap());
+        }
         let identity = got.identity().unwrap();
         let mut spans = Vec::new();
         let mut pieces = Vec::new();

@@ -456,6 +456,12 @@ impl RoutingTable {
         }
     }
 
+    /// The highest index that any of a shard's replicas is known to have applied.
+    #[inline]
+    pub fn applied(&self, shard: ShardIndex) -> LogIndex {
+        self.shard(shard).replicas.iter().map(|replica| replica.applied).max().unwrap_or_default()
+    }
+
     /// Records the applied index that a replica's reply revealed.
     #[inline]
     pub fn merge_applied(&mut self, shard: ShardIndex, node: NodeIndex, index: LogIndex) {

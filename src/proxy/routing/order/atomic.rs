@@ -1,9 +1,10 @@
 //! Makes the commands over several keys atomic at order limit `all`: `MGET`, `MSET`, `DEL` and their like.
 //!
-//! Within one shard, such a command is sent whole. Across shards, a write goes to a coordinator, and a read first tries a round of
-//! validated reads. Only a command that a coordinator cannot execute is still split.
+//! Within one shard, such a command is sent whole. Across shards, a write goes to a coordinator, and a read is checked first.
+//! Only a command that a coordinator cannot execute is still split.
 
 use super::Stage;
+use super::reads::{joins_run, may_check_reads};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Merge, command_of};
 use crate::protocol::errors;
@@ -55,15 +56,15 @@ pub fn keeps_whole<B: Backend>(router: &Router<B>, id: ClientId, spec: &CommandS
         && args.bytes().len() <= TRAVEL_BYTES_MAX
 }
 
-/// Lets such a command start a run of reads, if it is a read of several shards. The run takes no locks.
-pub fn prefer_round<B: Backend>(
+/// Makes such a command a checked read, which takes no locks, if it reads several shards.
+pub fn prefer_check<B: Backend>(
     router: &mut Router<B>,
     id: ClientId,
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Result<(), Acceptance> {
     let is_cross_shard = !spec.is_write()
-        && router.may_validate_reads(id)
+        && may_check_reads(router, id)
         && matches!(router.backend.locate(spec, args, router.selection(id)), Err(Misplaced::SeveralShards));
     if !is_cross_shard {
         return Ok(());
@@ -72,7 +73,7 @@ pub fn prefer_round<B: Backend>(
         return Err(Acceptance::Later);
     }
     router.core.clients[id].order.stage = Stage::Reading;
-    router.joins_run(id, spec, args);
+    joins_run(router, id, spec, args);
     Ok(())
 }
 

@@ -9,11 +9,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::Stage;
-use super::reads::is_versioned_read;
+use super::atomic::resend_in_parts;
+use super::reads::{begin_read_only, reads_named_keys};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
 use crate::protocol::errors::{self, Cause};
-use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction::put_select;
 use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::protocol::outage::Outage;
@@ -78,6 +78,10 @@ struct Item {
 pub struct Batch {
     items: VecDeque<Item>,
     carrier: Option<RequestKey>,
+    /// Whether the carrier has gone to the shard of a hot slot that the first item does not use.
+    is_diverted: bool,
+    /// Whether that has failed, so that the first item's shard coordinates from now on.
+    avoids_hot_slots: bool,
     /// The latest item that was sent singly, and the extent of its failure until that is handled.
     single: Option<(Item, Option<Extent>)>,
     /// What the items add up to while the batch forms.
@@ -124,7 +128,7 @@ const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
 fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_route = match spec.route {
         Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
-        Route::Split(_) => spec.is_write() || args.len() == 2 || is_versioned_read(spec, args),
+        Route::Split(_) => spec.is_write() || args.len() == 2 || reads_named_keys(spec, args),
         Route::Script => true,
         Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,
     };
@@ -207,14 +211,11 @@ impl<B: Backend> Router<B> {
         slots.iter().all(|slot| self.backend.owner(*slot) == self.backend.owner(slots[0]))
     }
 
-    /// Adds an accepted request to the batch or run that is forming, or starts a batch with a cross-shard request if it can.
+    /// Adds an accepted request to the batch that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
     pub fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination) {
         let request = &self.core.requests[key];
         let (id, body) = (request.client, request.body());
-        if self.core.clients[id].order.stage == Stage::Reading {
-            return self.add_to_run(key);
-        }
         let is_first = !self.core.clients[id].order.is_batching();
         let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
@@ -223,8 +224,7 @@ impl<B: Backend> Router<B> {
         }
         let (Destination::Shard(location) | Destination::Coordinator(location)) = destination;
         let mut slots = Vec::from_iter(location.slot);
-        let parsed = if is_transaction(request) { RequestBody::Transaction(body) } else { RequestBody::Command(body) };
-        parsed.put_slots(request.selection, &mut Vec::new(), &mut slots);
+        request.request_body().put_slots(request.selection, &mut Vec::new(), &mut slots);
         if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
             return self.enqueue_alone(key, destination);
         }
@@ -281,7 +281,7 @@ impl<B: Backend> Router<B> {
                     client.order.pacer.singles = client.order.pacer.singles.saturating_sub(1);
                     self.send_singly(id, location);
                 }
-                Some(location) => self.send_carrier(id, Destination::Coordinator(location)),
+                Some(location) => self.send_carrier(id, location),
             }
         }
     }
@@ -319,7 +319,7 @@ impl<B: Backend> Router<B> {
         let request = &mut self.core.requests[key];
         request.deadline.discount(self.core.env.now().since(request.accepted_at));
         let is_last = self.core.clients[id].order.batch.as_ref().is_some_and(|batch| batch.items.is_empty());
-        if is_last && matches!(destination, Destination::Coordinator(..)) && self.begin_read_only(key, slots[0]) {
+        if is_last && matches!(destination, Destination::Coordinator(..)) && begin_read_only(self, key, destination) {
             return;
         }
         if let Some(batch) = &mut self.core.clients[id].order.batch {
@@ -331,15 +331,26 @@ impl<B: Backend> Router<B> {
             && !request.is_atomic_read(&self.core.clients[id].session)
             && let Some(merge) = by_id(request.command.id()).and_then(merge_of_read)
         {
-            return self.send_item_in_parts(key, merge);
+            // Its parts meet none of a coordinator's limits.
+            self.core.await_answer(key);
+            if !resend_in_parts(self, key, merge) {
+                self.core.fail_later(key, errors::NO_OWNER);
+            }
+            return;
         }
         request.state = State::Waiting;
         self.core.await_answer(key);
         self.enqueue_alone(key, destination);
     }
 
-    fn send_carrier(&mut self, id: ClientId, coordinator: Destination) {
+    /// Batches that share a hot slot meet at its shard, which commits them in groups. Others go to the shard of their first item.
+    fn send_carrier(&mut self, id: ClientId, of_first: KeyLocation) {
         let Some(batch) = &mut self.core.clients[id].order.batch else { return };
+        let slots = Vec::from_iter(batch.items.iter().flat_map(|item| &item.slots).copied());
+        let hot = self.hot_slots.choose(&slots).map(|at| slots[at]).filter(|_| !batch.avoids_hot_slots);
+        batch.is_diverted = hot.is_some_and(|slot| !batch.items[0].slots.contains(&slot));
+        let coordinator =
+            Destination::Coordinator(hot.and_then(|slot| self.backend.locate_slot(slot)).unwrap_or(of_first));
         let mut body = Vec::new();
         let mut callees: Vec<Arc<Callee>> = Vec::new();
         let Request { selection, resp3, level, .. } = self.core.requests[batch.items[0].key];
@@ -378,6 +389,11 @@ impl<B: Backend> Router<B> {
         if let Some(batch) = &mut client.order.batch {
             debug_assert_eq!(batch.carrier, Some(carrier), "a batch has one carrier at a time");
             batch.carrier = None;
+            // The first item must not fail because of a shard or a slot that it does not need.
+            if batch.is_diverted && matches!(Outage::of(answer, false), Some(Outage::NoEffect(_))) {
+                batch.avoids_hot_slots = true;
+                return Vec::new();
+            }
         }
         match (batch::decode_reply(answer), Outage::of(answer, false)) {
             (Some((pace, replies)), _) => {

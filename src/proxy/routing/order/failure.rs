@@ -46,7 +46,7 @@ fn only_shard_of<B: Backend>(router: &Router<B>, request: &Request<B>) -> Option
 }
 
 /// Whether a request can have no effect and no reply without this shard.
-pub(super) fn is_doomed<B: Backend>(
+fn is_doomed<B: Backend>(
     router: &Router<B>,
     id: ClientId,
     spec: &CommandSpec,
@@ -148,18 +148,17 @@ impl<B: Backend> Router<B> {
         if keeps_order && ends_pipeline && !planted::is(Bug::PipelineOutlivesFailure) {
             return self.abort_pipeline(id);
         }
-        if let Some(shard) = shard {
-            client.order.reads.note_failure(shard);
+        if let Some(run) = &mut client.order.run {
+            run.failed_shard = shard.or(run.failed_shard);
         }
-        if keeps_order {
+        // No request may overtake a run, whose reads can be sent again.
+        if keeps_order || client.order.has_run() {
             if shard.is_some() {
                 (client.order.failed_shard, client.order.released_bytes) = (shard, client.input().len());
             }
             return;
         }
-        // Input that arrives during a run is not parsed until the run ends.
-        let waits_for_run = shard.is_some() && client.order.reads.has_run() && !client.input().is_empty();
-        if client.waits_for_order() || waits_for_run && client.order.stage == Stage::Comparing {
+        if client.waits_for_order() {
             client.order.stage = Stage::Released;
             client.order.failed_shard = shard;
         }

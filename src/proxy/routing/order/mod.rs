@@ -12,11 +12,11 @@ pub mod atomic;
 mod batch;
 mod failure;
 pub mod messages;
-mod reads;
+pub mod reads;
 
 use self::batch::{Batch, BatchPacer};
 use self::messages::{DeferredRequests, follows_message};
-use self::reads::OrderedReads;
+use self::reads::{Run, joins_run, may_check_reads};
 use super::backend::Backend;
 use super::router::Router;
 use crate::planted::{self, Bug};
@@ -64,15 +64,15 @@ pub struct PipelineOrder {
     has_skipped: bool,
     /// In [`Stage::Released`], the shard that failed, if that is known.
     failed_shard: Option<ShardIndex>,
-    /// At `all`, how much of the input had arrived when that shard failed, and is still not accepted.
+    /// At `all` or behind a run, how much of the input had arrived when that shard failed, and is still not accepted.
     released_bytes: usize,
     batch: Option<Box<Batch>>,
     pacer: BatchPacer,
-    reads: OrderedReads,
+    run: Option<Box<Run>>,
     deferred: DeferredRequests,
     /// Whether the request that waits in the input fails as soon as another arrives.
     yields_to_next: bool,
-    /// Whether its batch or run has stopped because the client has listed answers.
+    /// Whether its batch has stopped because the client has listed answers.
     awaits_delivery: bool,
 }
 
@@ -86,6 +86,21 @@ impl PipelineOrder {
     #[inline]
     pub const fn has_batch(&self) -> bool {
         self.batch.is_some()
+    }
+
+    #[inline]
+    pub(super) const fn is_reading(&self) -> bool {
+        matches!(self.stage, Stage::Reading)
+    }
+
+    #[inline]
+    const fn has_run(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// The size of the long replies that its run holds.
+    pub fn held_bytes(&self) -> usize {
+        self.run.as_ref().map_or(0, |run| run.held_bytes())
     }
 
     /// Whether any accepted request has [messages] or connection commands that have not run yet.
@@ -108,7 +123,7 @@ impl PipelineOrder {
         self.yields_to_next = yields;
     }
 
-    /// Whether its batch or run has to be continued, now that a listed answer was delivered.
+    /// Whether its batch has to be continued, now that a listed answer was delivered.
     pub fn resumes_after_delivery(&mut self) -> bool {
         std::mem::take(&mut self.awaits_delivery)
     }
@@ -126,9 +141,9 @@ impl<B: BackendState> Client<B> {
         self.order.stage == Stage::Waiting && self.draining
     }
 
-    /// Whether its batch or run has to stop until its listed answers are delivered. The frontend then continues it.
+    /// Whether its batch has to stop until its listed answers are delivered. The frontend then continues it.
     fn pauses_for_delivery(&mut self) -> bool {
-        let must_pause = self.has_listed_answers() && (self.order.has_batch() || self.order.reads.has_run());
+        let must_pause = self.has_listed_answers() && self.order.has_batch();
         self.order.awaits_delivery |= must_pause;
         must_pause
     }
@@ -137,7 +152,7 @@ impl<B: BackendState> Client<B> {
     pub(crate) fn reads_ahead(&self) -> bool {
         let may_skip_wait = self.waits_for_order()
             && self.session.order() != OrderLimit::ALL
-            && !self.order.reads.has_run()
+            && !self.order.has_run()
             && self.input().len() < LOOKAHEAD_BYTES_MAX;
         may_skip_wait || self.order.yields_to_next
     }
@@ -180,14 +195,14 @@ fn await_turn<B: Backend>(
     let joins = match router.core.clients[id].order.stage {
         Stage::Batching | Stage::Reading if router.is_neutral(id, spec, args) => true,
         Stage::Batching => router.joins_batch(id, spec, args),
-        Stage::Reading => router.joins_run(id, spec, args),
+        Stage::Reading => joins_run(router, id, spec, args),
         _ => false,
     };
     if joins {
         return Ok(());
     }
     let client = &router.core.clients[id];
-    if client.order.has_batch() || client.order.reads.has_run() {
+    if client.order.has_batch() || client.order.has_run() {
         return router.wait_for_order(id);
     }
     if client.session.order() == OrderLimit::OFF || !router.has_several_shards() {
@@ -239,7 +254,7 @@ impl<B: Backend> Router<B> {
 
     #[inline(never)]
     fn order_request(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
-        let client = &mut self.core.clients[id];
+        let client = &self.core.clients[id];
         let is_gone = client.hangup.is_some() && client.protocol() == ClientProtocol::Redis;
         if is_gone && spec.may_wait(args) && !client.session.in_multi() {
             // It could take an element that no one would receive.
@@ -248,15 +263,26 @@ impl<B: Backend> Router<B> {
         let stage = client.order.stage;
         match stage {
             Stage::Unordered => return Ok(()),
-            Stage::Released if client.session.order() == OrderLimit::ALL => {
+            Stage::Released if client.session.order() == OrderLimit::ALL || client.order.has_run() => {
                 await_turn(self, id, spec, args)?;
                 return self.refuse_after_failure(id, spec, args);
             }
             Stage::Released | Stage::Aborted => {
-                client.order.has_skipped = true;
+                self.core.clients[id].order.has_skipped = true;
                 return self.refuse_after_failure(id, spec, args);
             }
             Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
+            // The input of a memcached client is not searched for reads in advance.
+            Stage::Waiting
+                if client.protocol() == ClientProtocol::Memcached
+                    && client.is_answered()
+                    && may_check_reads(self, id) =>
+            {
+                self.core.clients[id].order.stage = Stage::Reading;
+            }
+            Stage::Comparing if client.order.has_run() && may_check_reads(self, id) => {
+                self.core.clients[id].order.stage = Stage::Reading;
+            }
             Stage::WaitingToBatch | Stage::Waiting => {
                 self.core.clients[id].order.stage = Stage::Comparing;
             }
@@ -382,7 +408,7 @@ impl<B: Backend> Router<B> {
             self.core.clients[id].order.stage = Stage::Comparing;
             return false;
         }
-        if client.order.reads.has_run() {
+        if client.order.has_run() {
             return false;
         }
         let missing = limit - client.count_unanswered(&self.core.requests, limit);
@@ -459,10 +485,7 @@ impl<B: Backend> Router<B> {
             order.released_bytes = if client.stalled { order.released_bytes.saturating_sub(accepted_bytes) } else { 0 };
             ends_release = true;
         }
-        debug_assert!(
-            !(order.has_batch() && order.reads.has_run()),
-            "a client has a batch or a run of reads, not both"
-        );
+        debug_assert!(!(order.has_batch() && order.has_run()), "a client has a batch or a run of reads, not both");
         match order.stage {
             Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
             Stage::Released if ends_release => order.stage = Stage::Comparing,
@@ -470,15 +493,12 @@ impl<B: Backend> Router<B> {
         }
         if order.has_batch() {
             self.continue_batch(id);
-        } else if order.reads.has_run() {
-            self.continue_run(id);
         }
     }
 
-    /// Sends what remains of a client's batch or run, and accepts its next requests if it can.
+    /// Sends what remains of a client's batch, and accepts its next requests if it can.
     pub fn continue_pipeline(&mut self, id: ClientId) {
         self.continue_batch(id);
-        self.continue_run(id);
         self.core.consider_resuming(id);
     }
 }

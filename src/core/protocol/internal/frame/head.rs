@@ -77,6 +77,8 @@ const FLAG_SPLIT: u8 = 16;
 const FLAG_RETRIED: u8 = 32;
 const FLAG_COVERS: u8 = 64;
 const FLAG_IDENTITY: u8 = 128;
+/// No read is split on the wire, so this flag is free for reads.
+const READ_CHECKED: u8 = FLAG_SPLIT;
 const WRITE_TRANSACTION: u8 = FLAG_WRITE | FLAG_TRANSACTION;
 const WRITE_SPLIT: u8 = FLAG_WRITE | FLAG_SPLIT;
 const WRITE_COVER: u8 = FLAG_WRITE | FLAG_COVERS;
@@ -110,7 +112,9 @@ impl RequestHead {
         head[51] = self.level as u8;
         let named = match &self.kind {
             RequestKind::Read(kind) => {
-                head[50] |= flag(FLAG_AFTER_WRITES, kind.after_writes) | flag(FLAG_COVERS, kind.covers);
+                head[50] |= flag(FLAG_AFTER_WRITES, kind.after_writes)
+                    | flag(FLAG_COVERS, kind.covers)
+                    | flag(READ_CHECKED, kind.is_checked);
                 None
             }
             RequestKind::Write(kind) => {
@@ -241,9 +245,10 @@ impl RequestHead {
 /// Decodes the request kind from the flags and the `wait` field. Returns `None` for an invalid combination.
 fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Option<RequestKind> {
     let write = match (flags & (FLAG_WRITE | FLAG_TRANSACTION | FLAG_SPLIT | FLAG_COVERS), wait) {
-        (0 | FLAG_COVERS, 0) => {
+        (0 | FLAG_COVERS | READ_CHECKED, 0) => {
             let after_writes = flags & FLAG_AFTER_WRITES != 0;
-            return Some(RequestKind::Read(ReadKind { after_writes, covers: flags & FLAG_COVERS != 0 }));
+            let (covers, is_checked) = (flags & FLAG_COVERS != 0, flags & READ_CHECKED != 0);
+            return Some(RequestKind::Read(ReadKind { after_writes, covers, is_checked }));
         }
         (0, LISTENS) => return slot.map(|_| RequestKind::Listen),
         (FLAG_WRITE | WRITE_TRANSACTION, ACROSS) => {
@@ -274,7 +279,23 @@ pub struct ReplyHead {
 /// The length of an encoded [`ReplyHead`].
 pub const REPLY_HEAD_BYTES: usize = 16;
 
+/// A flag in the index of a reply to a checked read.
+const UNCHANGED: u64 = 1 << 63;
+
 impl ReplyHead {
+    /// The index for a reply to a checked read whose keys are unchanged. Any other reply counts as *flagged*.
+    pub const fn mark_unchanged(index: LogIndex) -> LogIndex {
+        LogIndex(index.0 | UNCHANGED)
+    }
+
+    /// Removes that mark, and returns whether it was there.
+    #[inline]
+    pub const fn take_mark(&mut self) -> bool {
+        let is_marked = self.index.0 & UNCHANGED != 0;
+        self.index.0 &= !UNCHANGED;
+        is_marked
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut head = [0; REPLY_HEAD_BYTES];
         head[0..8].copy_from_slice(&self.id.to_le_bytes());
@@ -300,7 +321,7 @@ mod tests {
         Identity { id: WriteId { session: SessionId(0x0807_0605_0403_0201), sequence: 9 }, low: 10, born: LogTime(11) };
     const NAMED: Named = Named { identity: IDENTITY, retried: false, after: None };
     const AGAIN: Named = Named { identity: IDENTITY, retried: true, after: None };
-    const READ: RequestKind = RequestKind::Read(ReadKind { after_writes: false, covers: false });
+    const READ: RequestKind = RequestKind::Read(ReadKind { after_writes: false, covers: false, is_checked: false });
 
     fn head(kind: RequestKind) -> RequestHead {
         RequestHead {
@@ -367,7 +388,7 @@ mod tests {
     /// Released proxies and nodes depend on these bytes.
     #[test]
     fn the_bytes_of_every_kind_stay_as_they_are() {
-        let read = |after_writes, covers| head(RequestKind::Read(ReadKind { after_writes, covers }));
+        let read = |after_writes, covers| head(RequestKind::Read(ReadKind { after_writes, covers, is_checked: false }));
         let write = |kind| head(RequestKind::Write(kind));
         let cancel = |how| WriteKind::Cancel { named: NAMED, slot: Slot::new(0x0102).unwrap(), how };
         for (head, [flags, last]) in [
@@ -375,6 +396,7 @@ mod tests {
             (RequestHead { resp3: true, level: ReadLevel::Strong, ..read(false, false) }, [2, 1]),
             (RequestHead { level: ReadLevel::Any, ..read(true, false) }, [4, 2]),
             (read(false, true), [64, 0]),
+            (head(RequestKind::Read(ReadKind { is_checked: true, ..ReadKind::default() })), [16, 0]),
             (write(WriteKind::Command(None)), [1, 0]),
             (RequestHead { resp3: true, level: ReadLevel::Any, ..write(WriteKind::Command(None)) }, [3, 2]),
             (write(WriteKind::Transaction(None)), [9, 0]),
@@ -415,8 +437,9 @@ mod tests {
             let has = |flag: u8| flags & flag != 0;
             let [write, transaction, split, retried, covers, named] = [1, 8, 16, 32, 64, 128].map(has);
             let forms = [transaction, split, covers, wait != 0].into_iter().filter(|is_it| *is_it).count();
-            let needs_write = transaction || split || wait != 0;
-            let needs_name = split || retried || wait != 0;
+            // In a read, the flag of a split command asks for a check.
+            let needs_write = transaction || wait != 0;
+            let needs_name = split && write || retried || wait != 0;
             let is_wait = matches!(wait, 0 | 8) || matches!(wait, 1..=5) && has_slot;
             let is_whole = has_slot && !split && !covers;
             (level < 3 || matches!(level, 4..7) && is_whole && write && named && wait == 0)

@@ -116,15 +116,12 @@ fn sharded_messages_of_one_transaction_keep_their_order() {
 }
 
 #[test]
-fn at_all_a_failure_stops_exactly_the_messages_behind_it() {
-    let pairs = "DEL @a; PUBLISH news 1;".repeat(3);
-    let (mut w, c) = sent("all", &format!("{pairs} MULTI; PUBLISH news 1; EXEC"));
-    let writes = [(); 3].map(|()| w.take(0));
-    w.reply(0, &writes[0], 1, OK);
-    w.reply(0, &writes[1], 1, OK);
-    w.reply(0, &writes[2], 1, "-TIMEOUT the outcome is unknown\r\n");
-    assert_eq!(relay_waves(&mut w), [1, 1]);
-    assert_eq!(w.reply_codes(c), "+OK :1 +OK :1 -TIMEOUT -UNAVAILABLE +OK +QUEUED -EXECABORT");
+fn at_all_a_failure_stops_the_messages_behind_it() {
+    let messages = "PUBLISH news 1;".repeat(4);
+    let (mut w, c) = sent("all", &format!("DEL @a; {messages} MULTI; PUBLISH news 1; EXEC"));
+    w.answer_all("-TIMEOUT the outcome is unknown\r\n");
+    assert_eq!(relay(&mut w), 0);
+    assert_eq!(w.reply_codes(c), format!("-TIMEOUT{} +OK +QUEUED -EXECABORT", " -UNAVAILABLE".repeat(4)));
     assert_eq!(w.closed, [c]);
     w.nothing_left();
 }

@@ -128,7 +128,7 @@ fn at_all_a_failed_read_stops_only_the_requests_for_its_shard() {
     w.cut(0);
     w.send_together(c, "GET @a; DEL @b; GET @c; DEL @b; GET @b");
     w.await_reply(c);
-    assert_eq!(w.waves(), [3], "they use one slot");
+    assert_eq!(w.waves(), [1, 2]);
     assert_eq!(w.reply_codes(c), "+OK -UNAVAILABLE +OK +OK");
     assert!(w.closed.is_empty());
 

@@ -1,8 +1,10 @@
-//! Validated reads: runs in a pipeline, and transactions that only read.
+//! Checked reads: runs in a pipeline, commands over several shards, and transactions that only read.
 
 use super::{OK, *};
-use crate::protocol::resp::request::{Args, parse_array};
 use crate::topology::Level;
+
+const ONE: &str = ":1\r\n";
+const VALUES: &str = "*1\r\n:1\r\n";
 
 /// The key of a read. They alternate between the shards.
 fn key(number: usize) -> String {
@@ -14,196 +16,159 @@ fn gets(count: usize) -> String {
 }
 
 fn sent(limit: &str, lines: &str) -> (World, ClientId) {
-    let mut w = World::new();
-    w.change_catalog(|catalog| catalog.level = Level::NEWEST);
-    w.tick(1);
-    let c = w.ordered_client(limit);
-    w.send_together(c, lines);
-    (w, c)
+    crate::proxy::forward::tests::batches::world(Level::NEWEST, limit, lines)
 }
 
-/// Answers the requests in flight. The key of read number `changed` has a newer version. Returns the number of reads.
-fn phase(w: &mut World, level: ReadLevel, reply: &str, changed: Option<usize>) -> usize {
-    let changed = changed.map(key);
-    let mut spans = Vec::new();
-    let mut reads = 0;
-    for (node, all) in [0, 1, 2].map(|node| (node, std::mem::take(&mut w.nodes[node].got))) {
-        let mut fetched = Vec::new();
-        for got in all {
-            assert_eq!(got.head.level, level);
-            assert!(!fetched.contains(&got.head.shard), "a fetch goes behind the reads");
-            parse_array(&got.body, &mut spans).unwrap();
-            let args = Args::new(&got.body, &spans);
-            if args.is(0, "watch") {
-                let is_changed = |key| changed.as_ref().is_some_and(|changed| changed.as_bytes() == key);
-                let all: String = args.from(1).map(|key| if is_changed(key) { ":8\r\n" } else { ":7\r\n" }).collect();
-                w.reply(node, &got, 10, &format!("*{}\r\n{all}", args.len() - 1));
-                fetched.push(got.head.shard);
-            } else {
-                w.reply(node, &got, 10, reply);
-                w.frontend.note_input(reply.len());
-                reads += 1;
-            }
-        }
+fn is_checked(got: &Got) -> bool {
+    matches!(got.head.kind, RequestKind::Read(ReadKind { is_checked: true, .. }))
+}
+
+fn reply_at(w: &mut World, node: usize, got: &Got, index: u64, reply: &str, is_changed: bool) {
+    assert!(is_checked(got) && got.head.level == ReadLevel::Strong, "{got:?}");
+    w.reply(node, got, if is_changed { index } else { ReplyHead::mark_unchanged(LogIndex(index)).0 }, reply);
+    w.frontend.note_input(reply.len());
+}
+
+/// Answers the reads in flight, and flags those of the key with the number `changed`. Returns how many there were.
+fn answer(w: &mut World, reply: &str, changed: Option<usize>) -> usize {
+    let changed = changed.map(|number| format!("\n{}\r", key(number)));
+    let all = Vec::from_iter(
+        (0..3).flat_map(|node| std::mem::take(&mut w.nodes[node].got).into_iter().map(move |got| (node, got))),
+    );
+    for (node, got) in &all {
+        let is_changed = changed.as_ref().is_some_and(|key| String::from_utf8_lossy(&got.body).contains(key));
+        reply_at(w, *node, got, 10, reply, is_changed);
     }
-    reads
-}
-
-fn first_phase(w: &mut World) {
-    assert_eq!(phase(w, ReadLevel::Session, OK, None), 0, "the reads wait for the versions");
-}
-
-/// Runs a round, whose reads all get this reply. Returns how many there were.
-fn round(w: &mut World, reply: &str, changed: Option<usize>) -> usize {
-    first_phase(w);
-    phase(w, ReadLevel::Strong, reply, changed)
+    all.len()
 }
 
 #[test]
-fn unchanged_reads_take_two_phases_and_the_last_may_change() {
-    for (limit, count) in [("4", 3), ("4", 4), ("all", 20)] {
+fn unchanged_reads_take_one_round_trip_and_the_last_may_change() {
+    for (limit, count) in [("4", 2), ("4", 4), ("all", 20)] {
         for changed in [None, Some(count - 1)] {
             let (mut w, c) = sent(limit, &gets(count));
-            assert_eq!(round(&mut w, ":1\r\n", changed), count);
-            assert_eq!(w.read(c), ":1\r\n".repeat(count));
+            assert_eq!(answer(&mut w, ONE, changed), count);
+            assert_eq!(w.read(c), ONE.repeat(count));
             w.nothing_left();
         }
     }
 }
 
 #[test]
-fn the_second_fetch_is_strong_even_if_it_is_resent_without_the_reads() {
-    let (mut w, c) = sent("4", &gets(4));
-    first_phase(&mut w);
-    let mut fetches = Vec::new();
-    for node in 0..3 {
-        for got in std::mem::take(&mut w.nodes[node].got) {
-            if got.body.starts_with(b"*2\r\n$3\r\nGET") {
-                w.reply(node, &got, 10, OK);
-            } else {
-                fetches.push((node, got));
-            }
-        }
+fn reads_that_need_no_check_get_none() {
+    for (limit, lines, count) in [("all", gets(1), 1), ("4", gets(5), 5), ("all", "GET @a; GET @a; GET @a".into(), 3)] {
+        let got = sent(limit, &lines).0.answer_all(OK);
+        assert!(got.len() == count && !got.iter().any(is_checked), "{lines}");
     }
-    for (node, fetch) in &fetches {
-        w.refuse(*node, fetch, RefusalReason::Behind, None);
-    }
-    w.tick(20);
-    assert_eq!(phase(&mut w, ReadLevel::Strong, OK, None), 0);
-    assert_eq!(w.read(c), OK.repeat(4));
+    let (mut w, _) = crate::proxy::forward::tests::batches::world(Level::OLDEST, "4", &gets(3));
+    assert_eq!(w.waves(), [1; 3], "a node of the previous release cannot check");
 }
 
 #[test]
-fn reads_that_a_round_would_not_speed_up_form_no_run() {
-    for (lines, waves) in [(gets(2), &[1, 1][..]), (gets(5), &[5]), ("GET @a; GET @a; GET @a; GET @b".into(), &[3, 1])]
-    {
-        assert_eq!(sent("4", &lines).0.waves(), waves, "{lines}");
-    }
-}
-
-#[test]
-fn no_request_overtakes_a_run() {
-    let (mut w, c) = sent("4", &format!("{}; DEL @a", gets(3)));
-    w.send_together(c, "DEL @b; DEL @a; DEL @b; DEL @a");
-    assert_eq!(round(&mut w, OK, None), 3);
-    assert_eq!(w.waves(), [5]);
-    assert_eq!(w.read(c), OK.repeat(8));
-}
-
-#[test]
-fn the_reads_behind_a_changed_one_are_sent_again() {
-    let (mut w, c) = sent("all", &gets(20));
-    round(&mut w, ":1\r\n", Some(7));
-    assert_eq!(w.read(c), ":1\r\n".repeat(8));
-    assert_eq!(round(&mut w, ":2\r\n", Some(8)), 12);
-    assert_eq!(w.read(c), ":2\r\n");
-    assert_eq!(w.waves(), [1; 11]);
-    assert_eq!(w.read(c), OK.repeat(11));
+fn reads_that_arrive_later_join_the_run_and_other_requests_wait_for_it() {
+    let (mut w, c) = sent("all", &gets(3));
+    w.send_together(c, "PING; GET @b");
+    w.send_together(c, "DEL @a; GET @a");
+    assert_eq!(answer(&mut w, OK, None), 4);
+    assert_eq!(w.waves(), [2]);
+    assert_eq!(w.reply_codes(c), "+OK +OK +OK +PONG +OK +OK +OK");
     w.nothing_left();
 }
 
 #[test]
-fn a_slot_move_during_the_reads_voids_their_validation() {
-    let (mut w, c) = sent("4", &gets(4));
-    first_phase(&mut w);
-    w.teach(&key_of(0, 50), 2, 5);
-    phase(&mut w, ReadLevel::Strong, OK, None);
+fn the_reads_behind_a_flagged_one_are_sent_again() {
+    for changed in [6, 7] {
+        let (mut w, c) = sent("all", &gets(20));
+        answer(&mut w, ONE, Some(changed));
+        assert_eq!(w.read(c), ONE.repeat(changed + 1));
+        assert_eq!(answer(&mut w, OK, None), 19 - changed);
+        assert_eq!(w.read(c), OK.repeat(19 - changed));
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn the_reads_of_one_slot_behind_a_flagged_one_are_delivered_too() {
+    let (mut w, c) = sent("all", &format!("GET {0}; GET {0}; GET {0}; GET {1}", key(0), key(1)));
+    answer(&mut w, ONE, Some(0));
+    assert_eq!(w.read(c), ONE.repeat(3));
+    assert_eq!(answer(&mut w, OK, None), 1);
     assert_eq!(w.read(c), OK);
-    assert_eq!(w.waves(), [1; 3]);
 }
 
 #[test]
-fn a_round_takes_at_most_twice_what_the_previous_one_answered() {
+fn a_try_takes_at_most_twice_what_the_previous_one_answered() {
     let (mut w, _) = sent("all", &gets(100));
-    let sizes = [Some(5), Some(11), None, None, None].map(|changed| round(&mut w, ":1\r\n", changed));
-    assert_eq!(sizes, [100, 12, 12, 24, 48]);
+    let sizes = [Some(5), Some(6), None, None, None].map(|changed| answer(&mut w, ONE, changed));
+    assert_eq!(sizes, [100, 12, 8, 16, 32]);
 }
 
 #[test]
-fn a_round_keeps_at_most_16_mib_of_replies() {
-    let (mut w, c) = sent("all", &gets(6));
-    round(&mut w, &format!("$6000000\r\n{}\r\n", "v".repeat(6_000_000)), None);
-    let repeated = w.waves().len();
-    assert!(repeated >= 4 && w.read(c).matches('$').count() == 6 - repeated, "{repeated}");
-    w.nothing_left();
+fn a_read_keeps_the_index_that_was_known_when_it_was_accepted() {
+    let (mut w, c) = sent("all", &gets(3));
+    let (first, second, third) = (w.take(0), w.take(1), w.take(0));
+    let since = second.head.floor;
+    reply_at(&mut w, 0, &first, since.0 + 5, ONE, true);
+    // The second read is accepted again now, but is sent only when its stale reply has arrived.
+    reply_at(&mut w, 1, &second, since.0 + 9, ONE, false);
+    reply_at(&mut w, 0, &third, since.0 + 7, ONE, false);
+    assert_eq!(w.read(c), ONE);
+    assert_eq!([w.take(1).head.floor.0, w.take(0).head.floor.0], [since.0, since.0 + 5]);
 }
 
 #[test]
-fn a_round_goes_on_although_large_replies_have_narrowed_the_window() {
+fn a_read_that_has_followed_its_slot_counts_as_flagged() {
+    let (mut w, c) = sent("all", &gets(2));
+    let (first, second) = (w.take(0), w.take(1));
+    reply_at(&mut w, 1, &second, 10, ONE, false);
+    w.redirect(0, &first, Some(crate::proxy::forward::tests::moves::at(&key(0), 2, 9)));
+    let moved = w.take(1);
+    assert!(!is_checked(&moved));
+    w.reply(1, &moved, 11, OK);
+    assert_eq!((w.read(c), answer(&mut w, OK, None)), (OK.to_owned(), 1));
+}
+
+#[test]
+fn a_run_goes_on_although_large_replies_have_narrowed_the_window() {
     let (mut w, c) = sent("all", &gets(100));
     let value = format!("$1000000\r\n{}\r\n", "v".repeat(1_000_000));
     let mut replies = 0;
-    while let Some(level) = w.nodes.iter().find_map(|node| Some(node.got.first()?.head.level)) {
-        phase(&mut w, level, &value, None);
+    for changed in (0..200).map(|turn| Some(turn * 7)) {
+        answer(&mut w, &value, changed);
         replies += w.read(c).len() / value.len();
         w.tick(1);
     }
     assert_eq!(replies, 100);
-}
-
-/// Lets 100 ms pass, in which only the first shard's leader answers, and only reads.
-fn limp(w: &mut World) {
-    while let Some(at) = w.nodes[0].got.iter().position(|got| got.body.starts_with(b"*2\r\n$3\r\nGET")) {
-        let got = w.nodes[0].got.remove(at);
-        w.reply(0, &got, 10, OK);
-    }
-    w.tick(100);
-    for node in 0..3 {
-        if w.nodes[node].connected {
-            w.push_status(node);
-        }
-    }
+    w.nothing_left();
 }
 
 #[test]
-fn a_round_that_times_out_fails_no_read() {
-    let (mut w, c) = sent("all", &gets(6));
-    (0..12).for_each(|_| limp(&mut w));
-    w.waves();
-    assert_eq!((w.read(c), &w.closed[..]), (OK.repeat(6), &[][..]));
-}
-
-#[test]
-fn a_short_pipeline_takes_one_deadline_at_a_dead_shard_and_the_others_serve() {
-    let (mut w, c) = sent("8", &gets(6));
-    w.send_together(c, "GET @a; GET @b");
-    (0..30).for_each(|_| limp(&mut w));
-    let codes = w.reply_codes(c);
-    assert_eq!(Vec::from_iter(codes.split(' ').map(|code| code == "+OK")), [true, false].repeat(4), "{codes}");
-}
-
-#[test]
-fn a_client_may_leave_in_either_phase() {
-    for lines in [gets(6), format!("MULTI; {}; EXEC", gets(3))] {
-        for is_second in [false, true] {
-            let (mut w, c) = sent("all", &lines);
-            if is_second {
-                first_phase(&mut w);
+fn a_pipeline_takes_one_deadline_at_a_silent_shard_and_the_others_serve() {
+    for (limit, changed) in [("8", None), ("all", None), ("all", Some(0))] {
+        let (mut w, c) = sent(limit, &gets(8));
+        for _ in 0..30 {
+            while let Some(got) = (!w.nodes[0].got.is_empty()).then(|| w.take(0)) {
+                let is_changed =
+                    changed.is_some_and(|number| got.head.slot == Some(Slot::of_key(key(number).as_bytes())));
+                reply_at(&mut w, 0, &got, 10, OK, is_changed);
             }
+            w.tick(100);
+            (0..3).for_each(|node| w.push_status(node));
+        }
+        let codes = w.reply_codes(c);
+        assert_eq!(Vec::from_iter(codes.split(' ').map(|code| code == "+OK")), [true, false].repeat(4), "{codes}");
+        assert!(w.closed.is_empty());
+    }
+}
+
+#[test]
+fn a_client_may_leave_during_any_try() {
+    for lines in [gets(6), format!("MULTI; {}; EXEC", gets(3)), format!("MGET {} {}", key(0), key(1))] {
+        for tries in 0..3 {
+            let (mut w, c) = sent("all", &lines);
+            (0..tries).for_each(|_| _ = answer(&mut w, VALUES, Some(0)));
             w.frontend.client_broke(c);
-            w.answer_all(OK);
-            // An accepted transaction still finishes, if need be at its coordinator.
-            w.answer_all("*1\r\n+locked\r\n");
+            while !w.answer_all(VALUES).is_empty() {}
             w.tick(1);
             w.nothing_left();
         }
@@ -213,70 +178,57 @@ fn a_client_may_leave_in_either_phase() {
 #[track_caller]
 fn assert_coordinated(w: &mut World, c: ClientId) {
     let got = w.answer_all("*1\r\n+locked\r\n");
-    assert!(matches!(&got[..], [only] if matches!(only.head.kind, RequestKind::CrossShard(_))), "{got:?}");
-    assert!(w.read(c).ends_with("+QUEUED\r\n*1\r\n+locked\r\n"));
+    assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
+    assert!(w.read(c).ends_with("*1\r\n+locked\r\n"));
     w.nothing_left();
 }
 
 #[test]
-fn a_transaction_that_only_reads_takes_no_locks_unless_a_key_changes() {
-    let lines = format!("MULTI; {}; EXEC", gets(2));
-    for changed in [0, 1] {
-        let (mut w, c) = sent("4", &lines);
-        assert_eq!(round(&mut w, ":1\r\n", None), 2);
-        assert_eq!(w.reply_codes(c), "+OK +QUEUED +QUEUED *2 :1 :1");
-        w.nothing_left();
-        w.send_together(c, &lines);
-        round(&mut w, ":1\r\n", Some(changed));
-        for _ in 0..33 {
-            assert_coordinated(&mut w, c);
+fn a_command_or_transaction_over_several_shards_takes_locks_only_after_two_flagged_tries() {
+    let mget = format!("MGET {} {}", key(0), key(1));
+    for (lines, codes) in
+        [(format!("MULTI; {mget}; GET {}; EXEC", key(2)), "+OK +QUEUED +QUEUED *2 *2 :1 :1 *1 :1"), (mget, "*2 :1 :1")]
+    {
+        for changed in [0, 1] {
+            let (mut w, c) = sent("all", &lines);
+            answer(&mut w, VALUES, Some(changed));
+            answer(&mut w, VALUES, None);
+            assert_eq!(w.reply_codes(c), codes);
+            w.nothing_left();
             w.send_together(c, &lines);
+            (0..2).for_each(|_| _ = answer(&mut w, VALUES, Some(changed)));
+            assert_coordinated(&mut w, c);
         }
-        assert!(w.answer_all(OK).iter().all(|got| !got.is_write()));
     }
 }
 
 #[test]
-fn at_all_a_read_of_several_shards_is_validated_or_else_coordinated() {
-    const VALUE: &str = "*1\r\n:1\r\n";
-    let line = format!("MGET {} {}", key(0), key(1));
-    for changed in [0, 1] {
-        let (mut w, c) = sent("all", &line);
-        for _ in 0..2 {
-            assert_eq!(round(&mut w, VALUE, None), 2);
-            assert_eq!(w.reply_codes(c), "*2 :1 :1");
-            w.send_together(c, &line);
-        }
-        round(&mut w, VALUE, Some(changed));
-        let got = w.answer_all("-CROSSSLOT 17 MiB would have to go from shard to shard\r\n");
-        assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
-        assert_eq!(w.answer_all(VALUE).len(), 2, "what a coordinator cannot execute is split");
-        assert_eq!(w.reply_codes(c), "*2 :1 :1");
-        w.nothing_left();
-    }
+fn a_read_that_its_coordinator_cannot_execute_is_split_and_the_reads_behind_it_follow() {
+    let (mut w, c) = sent("all", &format!("MGET {} {}; GET {}", key(0), key(1), key(2)));
+    assert_eq!([(); 2].map(|()| answer(&mut w, VALUES, Some(1))), [3, 3]);
+    let got = w.answer_all("-CROSSSLOT 17 MiB would have to go from shard to shard\r\n");
+    assert!(matches!(&got[..], [only] if only.is_cross_shard()), "{got:?}");
+    assert_eq!(w.answer_all(VALUES).len(), 2);
+    assert_eq!(answer(&mut w, OK, None), 1);
+    assert_eq!(w.reply_codes(c), "*2 :1 :1 +OK");
+    w.nothing_left();
 }
 
 #[test]
-fn a_transaction_that_writes_or_depends_on_the_time_takes_locks() {
+fn a_transaction_that_writes_depends_on_the_time_or_meets_an_error_takes_locks() {
     for commands in ["GET @a; DEL @b", "GET @a; PTTL @b", "GET @a; HTTL @b FIELDS 1 f"] {
         let (mut w, c) = sent("4", &format!("MULTI; {commands}; EXEC"));
         assert_coordinated(&mut w, c);
     }
-}
-
-#[test]
-fn a_transaction_whose_reads_do_not_fit_the_memory_takes_locks() {
-    let (mut w, c) = sent("4", &format!("MULTI; {}; EXEC", gets(8)));
-    w.frontend.core().env.process().client_memory.limit(Some(8 << 20));
-    w.tick(100);
-    assert_eq!(round(&mut w, &format!("$1000000\r\n{}\r\n", "v".repeat(1_000_000)), None), 8);
+    let (mut w, c) = sent("4", &format!("MULTI; {}; EXEC", gets(2)));
+    answer(&mut w, "-WRONGTYPE\r\n", None);
     assert_coordinated(&mut w, c);
 }
 
 #[test]
 fn commands_without_keys_do_not_end_a_run() {
     let (mut w, c) = sent("all", &gets(6).replace(';', "; PING; SELECT 0;"));
-    assert_eq!(round(&mut w, ":1\r\n", None), 6);
+    assert_eq!(answer(&mut w, ONE, None), 6);
     assert_eq!(w.reply_codes(c), [":1"; 6].join(" +PONG +OK "));
     w.nothing_left();
 }

@@ -63,8 +63,8 @@ worker_stats! {
         unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit; limit 1 is not counted";
         batches: "batches", "Batches of pipelined requests sent to a coordinator";
         batched_requests: "batched_requests", "Requests that committed in a batch";
-        read_rounds: "read_rounds", "Rounds in which the reads of a pipeline or transaction were sent together and validated";
-        validated_reads: "validated_reads", "Reads that a round of validation answered";
+        read_rounds: "read_rounds", "Tries in which the checked reads of a pipeline or transaction were sent together";
+        validated_reads: "validated_reads", "Checked reads that were answered";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
         early_failures: "early_failures", "Requests for a shard that is down that failed before their deadline, because others waited behind them";
         deferred_messages: "deferred_messages", "Publishing requests that waited for earlier ones while their pipeline continued";
