@@ -56,15 +56,23 @@ bugs! {
     /// A grown page of `SCAN` loses its keys when it reaches another shard.
     GrownPageDropped,
     /// A command or transaction that reads several shards is delivered although a part of it is flagged.
-ChangedMgetDelivered,
-/// A checked read that has followed its slot keeps the index of its first shard.
-MovedReadTrusted,
-/// A checked read gets its index when it is dispatched, not when it is accepted.
-IndexLearnedLate,
-/// A checked read of a key that has expired is not flagged.
-ExpiredReadUnflagged,
-/// A change in place does not flag the checked reads of its key.
-EditUnrecorded,
+    ChangedMgetDelivered,
+    /// A checked read that has followed its slot keeps the index of its first shard.
+    MovedReadTrusted,
+    /// A checked read gets its index when it is dispatched, not when it is accepted.
+    IndexLearnedLate,
+    /// A checked read of a key that has expired is not flagged.
+    ExpiredReadUnflagged,
+    /// A change in place does not flag the checked reads of its key.
+    EditUnrecorded,
+    /// A read over all keys is not checked, and asks later for the slots that were locked.
+    AllKeysUnchecked,
+    /// A read over all keys does not wait for the locks that its replica has at its read index.
+    EarlierLockIgnored,
+    /// A transaction that has run on a fork flags no read over all keys.
+    ForkedCommitUnmarked,
+    /// A slot that arrives flags no read over all keys.
+    ImportUnmarked,
     /// Documents are equal only if their pieces are.
     JsonEqualByPieces,
     /// Finding a name in a large object is charged by the runs that it scans.

@@ -63,7 +63,8 @@ mod txn;
 mod value;
 
 pub use aof::{AofError, AofReplay, ForeignEffect, ReplayedKey};
-pub use apply::checked_read::{begin_entry, is_unchanged_since, record_changes};
+pub use apply::checked_read::{begin_entry, is_unchanged_since, record_changes, shows_no_transaction_since};
+pub use apply::covering::slots_to_read;
 pub use apply::exactly_once::record_slot;
 pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::queue_duties::QueueAttention;

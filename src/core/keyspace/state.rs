@@ -12,6 +12,7 @@ use super::scripts::Scripts;
 use super::search::Indexes;
 use super::store::Store;
 use super::store::garbage::Garbage;
+use super::store::last_transactions::LastTransactions;
 use super::store::sizing::LocalSizing;
 use super::store::slot_data::SlotData;
 use super::tier::Tiering;
@@ -40,6 +41,7 @@ pub struct Keyspace {
     pub(super) eviction: Eviction,
     pub(super) tiering: Tiering,
     pub(super) indexes: Indexes,
+    pub(super) last_transactions: LastTransactions,
     pub(super) recorder: Recorder,
     pub(super) queue_news: QueueNews,
     pub(super) garbage: Garbage,
@@ -75,6 +77,7 @@ impl Keyspace {
             eviction: Eviction::default(),
             tiering: Tiering::default(),
             indexes: Indexes::default(),
+            last_transactions: LastTransactions::default(),
             recorder: Recorder::default(),
             queue_news: QueueNews::default(),
             garbage: Garbage::default(),

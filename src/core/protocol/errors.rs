@@ -205,6 +205,9 @@ pub const OUTCOME_UNKNOWN: &str = "TIMEOUT the outcome of this write is unknown:
     answer in time; it may or may not have been applied";
 /// A read was sent and its answer did not come in time.
 pub const READ_TIMED_OUT: &str = "TIMEOUT this read was not answered in time";
+/// Transactions or slot moves have flagged every try of a read over all keys.
+pub const TRANSACTIONS_PREVAIL: &str = "TIMEOUT this read was not answered in time: transactions or slot moves kept \
+    changing its result; after CLIENT READS session, it may show half of a transaction, but does not wait";
 /// No replica could serve a read at read level `any`.
 pub const NOT_FRESH: &str = "UNAVAILABLE this read was not answered in time: its shard has no reachable leader, and no \
     reachable replica is sure to be as fresh as its node's --max-staleness-ms demands";

@@ -8,7 +8,7 @@ use crate::protocol::resp::request::{Args, Span, parse_array};
 /// Whether a request is a read, or produces an entry that can be applied. `spans` is a scratch buffer.
 pub fn can_be_logged(kind: &RequestKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
     let kind = match kind {
-        RequestKind::Read(_) | RequestKind::Listen => return true,
+        RequestKind::Read(_) | RequestKind::Listen | RequestKind::Lull => return true,
         RequestKind::CrossShard(kind) => return kind.body(body).is_whole(spans),
         RequestKind::Write(kind) => kind,
     };

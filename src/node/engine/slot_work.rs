@@ -26,7 +26,7 @@ pub(super) fn count(work: &SlotWork, head: &RequestHead, body: &[u8], spans: &mu
 #[cold]
 fn sample(work: &SlotWork, head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) {
     let body = match &head.kind {
-        RequestKind::Read(_) | RequestKind::Listen => RequestBody::Command(body),
+        RequestKind::Read(_) | RequestKind::Listen | RequestKind::Lull => RequestBody::Command(body),
         RequestKind::Write(kind) => kind.body(body),
         RequestKind::CrossShard(kind) => kind.body(body),
     };

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::search_threads;
-use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, SearchStop, contained};
+use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, SearchStop, contained, slots_to_read};
 use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
@@ -65,6 +65,7 @@ pub struct ForkedRead {
     pub deadline: Moment,
     pub body: Vec<u8>,
     pub covers: bool,
+    pub is_checked: bool,
     pub search: Option<ForkedSearch>,
     pub after_writes: bool,
     pub at: ReadAt,
@@ -95,7 +96,10 @@ impl ForkedRead {
             SearchStop::watch(self.search.take().map(|search| search.stop));
             let read = contained(|| match wanted {
                 None => self.state.read_blocking(args, at, &mut reply),
-                Some(wanted) => self.state.read_covering_blocking(&wanted, args, at, &mut reply),
+                Some(wanted) => {
+                    let covered = slots_to_read(&self.state, &wanted, self.is_checked);
+                    self.state.read_covering_blocking(&covered, args, at, &mut reply)
+                }
             });
             SearchStop::watch(None);
             // The engine copies the reply to its connection.
@@ -323,6 +327,7 @@ mod tests {
             deadline: Moment::default(),
             body: request_of(&[&b"GET"[..], b"k"]),
             covers: false,
+            is_checked: false,
             after_writes: false,
             at: ReadAt { clock: time, resp3: false, selection },
             state,

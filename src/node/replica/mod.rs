@@ -272,11 +272,12 @@ impl Replica {
             }
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
+            RequestKind::Lull => txn::ask_lull(&mut self.txn, request, context!(self, turn)),
             RequestKind::Read(kind) if kind.covers && self.leaves_search_to_leader(request.body, turn) => {
                 context!(self, turn).refuse(request.ticket, RefusalReason::Loading);
             }
             RequestKind::Read(kind) => {
-                if kind.is_checked {
+                if kind.is_checked && !kind.covers {
                     self.log.record_changes();
                 }
                 self.reads.read(request, *kind, &mut self.migration, context!(self, turn));

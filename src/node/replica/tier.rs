@@ -121,7 +121,7 @@ impl Replica {
                 let entry = Entry::of_write(kind, body, keyspace.log_time(), 0, false, 0, head.selection);
                 return needs_by(|| keyspace.disk_mut().needs_ahead(&entry));
             }
-            RequestKind::Write(_) | RequestKind::CrossShard(_) => return Needs::default(),
+            RequestKind::Write(_) | RequestKind::CrossShard(_) | RequestKind::Lull => return Needs::default(),
             RequestKind::Read(ReadKind { covers, .. }) => *covers,
             RequestKind::Listen => false,
         };

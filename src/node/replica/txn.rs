@@ -17,6 +17,7 @@ use crate::node::txn::{Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequ
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::lull::LullRequest;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
 use crate::protocol::internal::transaction;
@@ -162,6 +163,7 @@ impl Replica {
                     (self.counts.writes, self.counts.repeated) = (self.counts.writes + 1, self.counts.repeated + 1);
                     turn.answers.reply(ticket, self.log.state_index(), &reply);
                 }
+                TxnAction::Reply(ticket, reply) => turn.answers.reply(ticket, self.log.state_index(), &reply),
                 TxnAction::Refuse(ticket, reason) => context!(self, turn).refuse(ticket, reason),
                 TxnAction::Elsewhere(ticket, slot, deadline) => {
                     self.migration.redirect_or_hold(ticket, slot, deadline, context!(self, turn))
@@ -268,6 +270,18 @@ pub fn listen(listeners: &mut Listeners, request: &Incoming<'_>, cx: &mut Contex
     }
 }
 
+/// Takes a request about a lull. The leader answers it when it next drives its transactions, or later.
+pub fn ask_lull(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, cx: &mut Context<'_, '_>) {
+    match LullRequest::decode(request.body, cx.turn.spans) {
+        // A refusal would also hit the client's next request.
+        Some(LullRequest::End) if !txn.stands_still() => {
+            cx.turn.answers.reply(request.ticket, cx.log.state_index(), b":0\r\n");
+        }
+        Some(lull) if cx.log.is_leading() => txn.ask_lull(lull, request.ticket, cx.turn.now),
+        _ => cx.refuse(request.ticket, RefusalReason::NotLeader),
+    }
+}
+
 fn log_step(step: &[u8], waiting: Option<(Ticket, Moment)>, cx: &mut Context<'_, '_>) {
     let time = cx.clock();
     timing::log_offset(time, cx);
@@ -279,13 +293,15 @@ fn log_step(step: &[u8], waiting: Option<(Ticket, Moment)>, cx: &mut Context<'_,
 fn slots_of(head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> Option<Vec<Slot>> {
     let mut slots = Vec::from_iter(head.slot);
     match &head.kind {
+        // It waits in the read path, on followers too.
+        RequestKind::Read(ReadKind { covers: true, is_checked: true, .. }) => return None,
         RequestKind::Read(ReadKind { covers: true, .. }) | RequestKind::Write(WriteKind::Cover(_)) => {
             let wanted = coverage::split(body).ok().filter(|(wanted, _)| wanted.len() <= AWAITED_SLOTS_MAX);
             wanted.into_iter().for_each(|(wanted, _)| slots.extend(wanted.slots()));
         }
         RequestKind::Read(_) => RequestBody::Command(body).put_slots(head.selection, spans, &mut slots),
         RequestKind::Write(kind) => kind.body(body).put_slots(head.selection, spans, &mut slots),
-        RequestKind::CrossShard(_) | RequestKind::Listen => return None,
+        RequestKind::CrossShard(_) | RequestKind::Listen | RequestKind::Lull => return None,
     }
     Some(slots)
 }

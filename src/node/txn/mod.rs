@@ -27,6 +27,7 @@ mod fork;
 mod growth;
 mod held;
 mod listeners;
+mod lull;
 mod participant;
 mod pause;
 mod queue;
@@ -44,6 +45,7 @@ pub use listeners::Listeners;
 
 use self::coordinator::Coordinator;
 use self::fork::ForkedStep;
+use self::lull::Lulls;
 use self::participant::Participant;
 use self::pause::LeaderPause;
 use super::answers::Ticket;
@@ -53,6 +55,7 @@ use crate::node::limits::memory::Memory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::lull::LullRequest;
 use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep, UnaddressedMessage};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
@@ -165,6 +168,8 @@ pub enum TxnAction {
     Send(ShardId, Addressee, UnaddressedMessage),
     /// Answer this retry with its cached reply.
     Repeat(Ticket, Vec<u8>),
+    /// Answer this request about a lull.
+    Reply(Ticket, Vec<u8>),
     /// Refuse this request.
     Refuse(Ticket, RefusalReason),
     /// Redirect this request: the slot that stores its outcome is not served here.
@@ -256,6 +261,7 @@ pub struct TwoPhaseCommit {
     has_unproposed: bool,
     /// The most recent transaction pause.
     pause: Option<LeaderPause>,
+    lulls: Lulls,
     pub actions: TxnActions,
     /// Outgoing messages, each with its recipient.
     outgoing: Vec<(ReplicaId, Vec<u8>)>,
@@ -276,6 +282,7 @@ impl TwoPhaseCommit {
         self.guards
             || !self.effects.is_empty()
             || self.coordinator.has_arrivals()
+            || self.lulls.is_busy()
             || matches!(self.phase, Phase::Settling { .. })
     }
 
@@ -286,7 +293,7 @@ impl TwoPhaseCommit {
 
     /// Whether anything is in progress that needs ticks.
     pub fn is_busy(&self) -> bool {
-        self.guards || self.coordinator.is_busy() || self.stands_still()
+        self.guards || self.coordinator.is_busy() || self.stands_still() || self.lulls.is_busy()
     }
 
     pub const fn counts(&self) -> TxnCounts {
@@ -334,6 +341,7 @@ impl TwoPhaseCommit {
         self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
         self.effects.clear();
         self.pause = None;
+        self.lulls.reset(&mut self.actions);
         (self.guards, self.has_unproposed) = (until.is_some() && may_have_locks, false);
     }
 
@@ -382,6 +390,11 @@ impl TwoPhaseCommit {
     /// Queues a transaction for this shard to coordinate.
     pub fn coordinate(&mut self, request: TxnRequest) {
         self.coordinator.arrive(request);
+    }
+
+    /// Takes a request about a lull. [`Self::work`] answers it, now or later.
+    pub fn ask_lull(&mut self, request: LullRequest, ticket: Ticket, now: Moment) {
+        self.lulls.ask(request, ticket, now, &mut self.actions);
     }
 
     /// Asserts what holds between two calls.
@@ -467,7 +480,7 @@ impl TwoPhaseCommit {
     pub fn tick(&mut self, context: &TxnContext<'_>) {
         if self.phase == Phase::Leading {
             self.take_effects(context);
-            if self.stands_still() {
+            if self.stands_still() || self.lulls.is_busy() {
                 self.begin_arrivals(context);
             }
             self.coordinator.tick(context, &mut self.participant, &mut self.actions);
@@ -485,8 +498,13 @@ impl TwoPhaseCommit {
 
     fn begin_arrivals(&mut self, context: &TxnContext<'_>) {
         self.end_pause_by(context.now);
+        self.lulls.end_if_over(context.now, &mut self.actions);
         if !self.stands_still() {
             self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
+        }
+        if self.lulls.is_busy() {
+            let is_drained = self.is_drained(context.keyspace, &[]);
+            self.lulls.review(is_drained, context.now, &mut self.actions);
         }
     }
 

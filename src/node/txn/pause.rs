@@ -45,14 +45,19 @@ impl TwoPhaseCommit {
             Some(it) if it.id == id || !it.is_over => it,
             _ => *self.pause.insert(LeaderPause { id, until, is_over: false, ignores_work: false }),
         };
-        let is_moving = self.participant.is_freezing()
-            || keyspace.exports().any(|export| export.is_frozen() && !skipped.contains(&export.to));
         if pause.id != id || pause.is_over {
             return None;
         }
-        let is_drained = !self.coordinator.has_begun_any(skipped) && !is_moving;
+        let is_drained = self.is_drained(keyspace, skipped);
         self.pause = Some(LeaderPause { ignores_work: is_drained && !skipped.is_empty(), ..pause });
         Some(is_drained)
+    }
+
+    /// Whether no transaction or freeze that this shard has begun is in progress, except those that wait for `skipped` shards.
+    pub(super) fn is_drained(&self, keyspace: &Keyspace, skipped: &[ShardId]) -> bool {
+        let is_moving = self.participant.is_freezing()
+            || keyspace.exports().any(|export| export.is_frozen() && !skipped.contains(&export.to));
+        !self.coordinator.has_begun_any(skipped) && !is_moving
     }
 
     /// Called when a commit decision has been applied.
@@ -68,8 +73,9 @@ impl TwoPhaseCommit {
         self.pause.as_mut().is_some_and(|it| it.id == id && !std::mem::replace(&mut it.is_over, true))
     }
 
-    pub(super) fn stands_still(&self) -> bool {
-        self.pause.is_some_and(|it| !it.is_over)
+    /// Whether a pause or a lull keeps new work from starting.
+    pub fn stands_still(&self) -> bool {
+        self.pause.is_some_and(|it| !it.is_over) || self.lulls.is_on()
     }
 
     pub(super) fn end_pause_by(&mut self, now: Moment) {

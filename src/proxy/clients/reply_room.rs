@@ -84,8 +84,10 @@ impl<B: BackendState> Core<B> {
             let is_pending =
                 request.accepted_at == position.accepted_at && !matches!(request.state, State::Ready | State::Free);
             if is_pending && self.clients.get(request.client).is_some() {
-                // A search may wait behind it, so it needs a turn as if it were next.
-                states.insert(position, self.is_sent_next(key) || self.precedes_search(key));
+                // A search or an earlier checked read may wait behind it, so it needs a turn as if it were next.
+                let client = &self.clients[request.client];
+                let precedes_read = client.order.has_retried_reads() && client.output.is_empty();
+                states.insert(position, self.is_sent_next(key) || self.precedes_search(key) || precedes_read);
             }
         }
         self.memory.review_replies(self.env.now(), |position| states.get(&position).copied());

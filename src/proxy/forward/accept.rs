@@ -1,7 +1,7 @@
 //! Accepts the requests that need more than one place in a queue: blocking commands, cursors, commands over all keys, and connection
 //! commands that wait for nodes.
 
-use super::all_keys::{self, AllKeys, COUNT_DEADLINE};
+use super::all_keys::{self, AllKeys, COUNT_DEADLINE, checks_all_keys};
 use super::request::PendingKind;
 use super::{RaftShards, Router};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, blocking_timeout, by_id};
@@ -67,7 +67,7 @@ pub fn split_if_refused(router: &mut Router, key: RequestKey, reply: &[u8]) -> b
     }
 }
 
-const fn is_flush(command: CommandId) -> bool {
+pub(super) const fn is_flush(command: CommandId) -> bool {
     matches!(command, CommandId::FlushAll | CommandId::FlushDb)
 }
 
@@ -128,7 +128,8 @@ impl Router {
         if !self.backend.nodes.routing.has_slot_map() {
             return self.refuse_without_owner(id);
         }
-        if spec.is_write() && self.core.clients.wait_for_replies(id) {
+        let is_checked = matches!(spec.id, CommandId::Keys | CommandId::DbSize) && checks_all_keys(self, id);
+        if (spec.is_write() || is_checked) && self.core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         if self.backend.has_misplaced_of(&mut self.core, id, Slot::all()) {
@@ -145,7 +146,10 @@ impl Router {
         let rng = if merge == Merge::AnyOne { self.backend.rng.next() } else { 0 };
         let scatter = Scatter { rng, ..Scatter::new(merge, spec.is_write()) };
         let parent = self.allocate_parent(id, spec, args.bytes().len(), scatter);
-        let all_keys = AllKeys::new(spec, args.bytes(), self.core.requests[parent].deadline);
+        let mut all_keys = AllKeys::new(spec, args.bytes(), self.core.requests[parent].deadline);
+        if is_checked {
+            all_keys.check(self.core.env.now());
+        }
         self.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
         self.core.await_answer(parent);
         self.enqueue_round(parent);
@@ -158,27 +162,6 @@ impl Router {
         let all_keys = AllKeys::new(spec, command, Deadline::after(self.core.env.now(), timeout));
         self.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
         self.enqueue_round(parent);
-    }
-
-    /// Sends the parts of the next round of a command over all keys.
-    pub fn enqueue_round(&mut self, parent: RequestKey) {
-        let Some(all_keys) = &mut self.core.requests[parent].backend.all_keys else { return };
-        let (round, parts) = all_keys.next_round(&self.backend.nodes.routing);
-        let mut allocated = Vec::with_capacity(parts.len());
-        for (location, body) in parts {
-            let part = self.allocate_part(parent, round.spec);
-            round.prepare(&mut self.core.requests[part], body);
-            allocated.push((part, location));
-        }
-        allocated.into_iter().for_each(|(part, location)| self.enqueue(part, location));
-    }
-
-    /// Starts the next round of a command over all keys whose parts are all answered. Returns whether there is one.
-    pub fn continue_all_keys(&mut self, parent: RequestKey) -> bool {
-        if all_keys::needs_another_round(&self.core.requests, parent, self.core.env.now()) {
-            self.enqueue_round(parent);
-        }
-        self.core.requests[parent].scatter_mut().missing > 0
     }
 
     /// Merges the replies to the parts of a request, without those that only located a slot.

@@ -34,7 +34,7 @@ mod tests;
 mod write_ids;
 
 pub use self::accept::split_if_refused;
-pub use self::all_keys::AllKeys;
+pub use self::all_keys::{AllKeys, checks_all_keys};
 pub use self::blocked::move_grant;
 pub use self::request::PendingKind;
 pub use self::write_ids::large_replies::LARGE_REPLY_BYTES;

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::accept::is_flush;
 use super::read_order::Logging;
 use super::request::PendingKind;
 use super::{Core, RaftShards, Request};
@@ -18,6 +19,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::clients::{Answer, RequestKey, State};
 use crate::proxy::leaders::{ReplicaRoute, RoutingTable};
 use crate::proxy::process::{ClientId, ClientRef, CommandClass, INTERNAL_CLIENT, Outcome, ShardIndex};
+use crate::topology::Slot;
 
 /// A transfer of leadership, or the failover after a crash, takes less time.
 const GRACE: Duration = Duration::from_millis(200);
@@ -113,7 +115,7 @@ impl RaftShards {
         if !self.leaderless.has_down() || !request.may_fail_early() {
             return None;
         }
-        let mut slots = Vec::new();
+        let mut slots = if is_flush(request.command.id()) { Slot::all().collect() } else { Vec::new() };
         request.parsed_body().put_slots(request.selection, &mut Vec::new(), &mut slots);
         let mut shards = slots.into_iter().filter_map(|slot| self.nodes.routing.owner(slot));
         shards.find(|shard| self.leaderless.is_down_for_nodes(*shard, &self.nodes.routing))

@@ -39,6 +39,8 @@ pub enum PendingKind {
     },
     /// A long poll: a read that waits for a limited time while it finds nothing.
     Listen,
+    /// A [request about a lull](crate::protocol::internal::lull).
+    Lull,
     Block,
     /// Cancels the blocking command that has the same write ID.
     Cancel {
@@ -68,7 +70,7 @@ impl PendingKind {
         match self {
             Self::Command | Self::AllKeys | Self::Transaction | Self::CrossShard { .. } => 1,
             Self::Split(parts) => parts.count as usize,
-            Self::Block | Self::Cancel { .. } | Self::Listen => 0,
+            Self::Block | Self::Cancel { .. } | Self::Listen | Self::Lull => 0,
         }
     }
 }
@@ -190,10 +192,11 @@ impl Request {
         Some(Named { identity: *identity, retried: it.outcome_unknown, after })
     }
 
-    /// For a checked read, the index after which a change flags it. It means nothing to another shard, whose reply counts as flagged.
+    /// For a checked read, the index after which a change flags it. It means nothing to another shard, or once the read has
+    /// fallen back to a weaker level. The reply then counts as flagged.
     #[inline]
     pub fn since(&self) -> Option<LogIndex> {
-        let (shard, since) = self.backend.read.since?;
+        let (shard, since) = self.backend.read.since.filter(|_| self.level == ReadLevel::Strong)?;
         (shard == self.shard || planted::is(Bug::MovedReadTrusted)).then_some(since)
     }
 
@@ -202,10 +205,11 @@ impl Request {
     pub fn kind(&self, named: Option<Named>) -> RequestKind {
         let it = &self.backend;
         let Some(named) = named else {
-            if matches!(it.kind, PendingKind::Listen) {
-                return RequestKind::Listen;
-            }
-            let covers = matches!(it.kind, PendingKind::AllKeys);
+            let covers = match it.kind {
+                PendingKind::Listen => return RequestKind::Listen,
+                PendingKind::Lull => return RequestKind::Lull,
+                kind => kind == PendingKind::AllKeys,
+            };
             let is_checked = self.since().is_some();
             return RequestKind::Read(ReadKind { after_writes: it.read.after_writes, covers, is_checked });
         };
@@ -213,7 +217,7 @@ impl Request {
             PendingKind::CrossShard { is_transaction } => {
                 return RequestKind::CrossShard(TxnKind { named, is_transaction });
             }
-            PendingKind::Command | PendingKind::Listen => WriteKind::Command(Some(named)),
+            PendingKind::Command | PendingKind::Listen | PendingKind::Lull => WriteKind::Command(Some(named)),
             PendingKind::AllKeys => WriteKind::Cover(Some(named)),
             PendingKind::Split(_) => WriteKind::Split(named),
             PendingKind::Transaction => WriteKind::Transaction(Some(named)),

@@ -21,7 +21,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::frame::Refusal;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, parse_array};
-use crate::proxy::clients::{RequestKey, Session, State};
+use crate::proxy::clients::{Answer, RequestKey, Session, State};
 use crate::proxy::leaders::Standing;
 use crate::proxy::process::{ClientId, Outcome, ShardIndex};
 use crate::topology::Slot;
@@ -185,6 +185,12 @@ impl RaftShards {
                     self.unlog(core, key);
                     self.release_write_id(core, key);
                     core.requests[key].make_cross_shard();
+                    // Only an awaited command is split if its coordinator cannot execute it.
+                    if matches!(core.requests[key].answer, Answer::Plain)
+                        && core.clients[client_id].session.is_atomic(true)
+                    {
+                        core.await_answer(key);
+                    }
                     move_to(core, key, to, &mut queues);
                 }
                 Reroute::Parted => parted.push(core.requests.id(key)),

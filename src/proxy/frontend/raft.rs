@@ -120,6 +120,10 @@ impl FeatureSet<RaftShards> for RaftFeatures {
     }
 
     fn gather(&mut self, router: &mut Router<RaftShards>, parent: RequestKey) -> Option<Merged> {
+        // A checked read keeps the parts of one try at most.
+        if router.core.requests[parent].backend.all_keys.as_ref().is_some_and(|it| it.is_checked()) {
+            self.searches.free_parts(parent);
+        }
         let goes_on = router.continue_scan(parent)
             || router.continue_all_keys(parent)
             || self.searches.continue_search(router, parent);

@@ -56,6 +56,27 @@ fn commands_over_several_shards_are_never_seen_in_part() {
 }
 
 #[test]
+fn reads_over_all_keys_show_no_half_of_a_transaction_and_none_starves() {
+    let cluster = Cluster::start_patient(1, &[&[1], &[1], &[1]], &[]);
+    let mut reader = cluster.connect();
+    redis::cmd("FT.CREATE").arg(&["all", "PREFIX", "1", "key", "SCHEMA", "f", "TAG"]).exec(&mut reader).unwrap();
+    let pass = |connection: &mut Connection, number: usize| {
+        let keys = keys();
+        redis::pipe().atomic().del(&keys).hset(&keys[number % keys.len()], "f", "x").exec(connection).unwrap();
+    };
+    pass(&mut reader, 0);
+    beside(&cluster, &[pass, pass], || {
+        for _ in 0..ROUNDS {
+            let mut reads = redis::pipe();
+            reads.keys("key*").cmd("DBSIZE").cmd("FT.SEARCH").arg(&["all", "@f:{x}", "LIMIT", "0", "0"]);
+            let (keys, count, (hits,)): (Vec<String>, usize, (usize,)) = reads.query(&mut reader).unwrap();
+            assert_eq!([keys.len(), count, hits], [1; 3], "{keys:?}");
+        }
+    });
+    cluster.end();
+}
+
+#[test]
 fn a_long_pipeline_takes_effect_in_order() {
     let cluster = Cluster::start_patient(1, &[&[1], &[1], &[1]], &[]);
     let mut reader = cluster.connect();

@@ -17,7 +17,7 @@ use crate::world::{Due, World};
 pub const FIRST: usize = 4_500;
 const WRITERS: usize = 2;
 const READERS: usize = 4;
-/// The readers from this one on read a ring several times in one pipeline, so that their reads are validated.
+/// The readers from this one on read a ring several times in one pipeline, so that their reads are checked.
 const FIRST_READER_AT_ALL: usize = FIRST + WRITERS + 2;
 const COUNTERS: usize = 4;
 const SCRIPT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}";

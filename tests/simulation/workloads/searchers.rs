@@ -3,8 +3,12 @@
 //! Each document is a register, and a search for all of them reads each: a hit has its value, and an absence means that
 //! it had none. A search for those that are `odd` must return only such values, and each absence must fit a write that
 //! could have been the latest.
+//!
+//! Other clients pass a *token* between keys of several shards, in transactions. `KEYS` and a search must find it exactly once.
 
 use std::collections::BTreeMap;
+
+use pontoon::topology::Level;
 
 use super::cross_shard::{bytes_of, words};
 use crate::checkers::history::{Operation, Outcome, Reply};
@@ -16,15 +20,27 @@ use crate::world::{Due, World};
 
 /// The numbers of these clients begin here.
 pub const FIRST: usize = 5_200;
+/// So many clients use the documents, and so many the token.
 const CLIENTS: usize = 2;
 const DOCUMENTS: usize = 8;
-const CREATE: &str = "FT.CREATE documents PREFIX 1 document: SCHEMA kind TAG value NUMERIC";
+const CREATE: [&str; 2] = [
+    "FT.CREATE documents PREFIX 1 document: SCHEMA kind TAG value NUMERIC",
+    "FT.CREATE tokens PREFIX 1 token: SCHEMA kind TAG",
+];
 
 #[derive(Clone, Debug)]
 enum Request {
-    Create,
+    Create(usize),
     Write(Vec<usize>, u64),
-    Search { only_odd: bool },
+    Search {
+        only_odd: bool,
+    },
+    PassToken(usize),
+    /// `exists` says whether a pass had been acknowledged before.
+    FindToken {
+        by_search: bool,
+        exists: bool,
+    },
 }
 
 struct Pending {
@@ -55,7 +71,8 @@ struct Document {
 pub struct Searchers {
     documents: Vec<Document>,
     pending: BTreeMap<usize, Pending>,
-    has_index: bool,
+    indexes: usize,
+    has_token: bool,
     last_number: u64,
 }
 
@@ -70,7 +87,9 @@ impl Searchers {
                 ..Document::default()
             });
         }
-        (FIRST..FIRST + CLIENTS).for_each(|client| world.schedule(200_000, Due::Client { client }));
+        // Below the newest level, reads over all keys are not checked.
+        let groups = if world.catalog.level == Level::NEWEST { 2 } else { 1 };
+        (FIRST..FIRST + groups * CLIENTS).for_each(|client| world.schedule(200_000, Due::Client { client }));
     }
 
     pub fn is_idle(&self) -> bool {
@@ -81,7 +100,8 @@ impl Searchers {
         if is_stopped {
             return;
         }
-        let pause_us = world.random.within(2_000, 120_000);
+        let is_of_token = client >= FIRST + CLIENTS;
+        let pause_us = world.random.within(2_000, if is_of_token { 40_000 } else { 120_000 });
         world.schedule(pause_us, Due::Client { client });
         let proxy = world.random.below(world.proxies.len());
         if self.pending.contains_key(&client) || world.proxies[proxy].running.is_none() {
@@ -90,9 +110,13 @@ impl Searchers {
         self.last_number += 1;
         let first = world.random.below(DOCUMENTS - 1);
         let request = match world.random.below(6) {
+            _ if client == FIRST + CLIENTS => Request::PassToken(world.random.below(self.token_keys().count())),
+            kind if is_of_token => {
+                Request::FindToken { by_search: kind < 3 && self.indexes == CREATE.len(), exists: self.has_token }
+            }
             0 | 1 => Request::Write(vec![first], self.last_number),
             2 => Request::Write(vec![first, first + 1], self.last_number),
-            _ if !self.has_index => Request::Create,
+            _ if self.indexes < CREATE.len() => Request::Create(self.indexes),
             kind => Request::Search { only_odd: kind > 3 },
         };
         let lines = self.lines(&request);
@@ -105,9 +129,22 @@ impl Searchers {
         );
     }
 
+    fn token_keys(&self) -> impl Iterator<Item = String> {
+        self.documents.iter().take(4).map(|document| format!("token:{}", document.key))
+    }
+
     fn lines(&self, request: &Request) -> Vec<String> {
         match request {
-            Request::Create => vec![CREATE.to_owned()],
+            Request::Create(number) => vec![CREATE[*number].to_owned()],
+            Request::PassToken(to) => {
+                let keys = Vec::from_iter(self.token_keys());
+                let steps = [format!("DEL {}", keys.join(" ")), format!("HSET {} kind token", keys[*to])];
+                ["MULTI".to_owned()].into_iter().chain(steps).chain(["EXEC".to_owned()]).collect()
+            }
+            Request::FindToken { by_search, .. } => {
+                let find = if *by_search { "FT.SEARCH tokens * NOCONTENT" } else { "KEYS token:*" };
+                vec!["CLIENT READS STRONG".to_owned(), find.to_owned()]
+            }
             Request::Search { only_odd } => vec![
                 "CLIENT READS STRONG".to_owned(),
                 format!("FT.SEARCH documents {} RETURN 1 value", if *only_odd { "@kind:{odd}" } else { "*" }),
@@ -150,7 +187,12 @@ impl Searchers {
         let Pending { request, start_us, .. } = self.pending.remove(&client).expect("it has a request");
         self.last_number += 1;
         match (request, outcome) {
-            (Request::Create, Outcome::Done(_)) => self.has_index = true,
+            (Request::Create(number), Outcome::Done(_)) => self.indexes = self.indexes.max(number + 1),
+            (Request::PassToken(_), Outcome::Done(_)) => self.has_token = true,
+            (Request::FindToken { by_search, exists }, Outcome::Done(reply)) => {
+                let count = reply.list().expect("a list").len() - usize::from(by_search);
+                assert!(count == 1 || count == 0 && !exists, "a read shows half of a transaction: {reply:?}");
+            }
             (Request::Write(documents, value), outcome @ (Outcome::Done(_) | Outcome::Unknown)) => {
                 let (outcome, settled_us) = if matches!(outcome, Outcome::Unknown) {
                     (outcome, u64::MAX)

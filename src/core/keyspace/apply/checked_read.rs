@@ -1,19 +1,21 @@
 //! Tells whether a read shows the state of an earlier log index too (docs/internals/order.md: checked reads).
 
+use crate::keyspace::search::{is_search, last_transaction_of};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Keyspace, ReadAt, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::resolve;
 use crate::protocol::resp::request::Args;
-use crate::topology::{LogIndex, LogTime};
+use crate::topology::{LogIndex, LogTime, Slot};
 
 /// A key that expires within this time may already be gone by another shard's clock.
 const SOON_MS: u64 = 10;
 
 /// Sets the log index of the changes that follow.
 #[inline]
-pub const fn begin_entry(keyspace: &mut Keyspace, index: LogIndex) {
+pub fn begin_entry(keyspace: &mut Keyspace, index: LogIndex) {
     keyspace.store.changes.begin_entry(index);
+    keyspace.last_transactions.begin_entry(index);
 }
 
 /// Has the changes after `applied` recorded from now on.
@@ -43,6 +45,27 @@ pub fn is_unchanged_since(store: &Store, args: Args<'_>, at: ReadAt, since: LogI
             store.changes.is_unchanged(store.position(key.bytes), || key.slot(), since) && !(may_expire && expires(key))
         })
     })
+}
+
+/// Whether a read over all keys of the state at `applied` shows nothing of the transactions after `since`.
+pub fn shows_no_transaction_since(
+    keyspace: &Keyspace,
+    applied: LogIndex,
+    args: Args<'_>,
+    at: ReadAt,
+    since: LogIndex,
+) -> bool {
+    let last = &keyspace.last_transactions;
+    let of_read =
+        if is_search(args) { last_transaction_of(keyspace, args) } else { last.of_keys(at.selection.database) };
+    // The clock of a locked slot has stopped, so its transaction may still find a key that the read takes for expired.
+    let clock = at.clock.max(keyspace.log_time());
+    let is_due = |slot: &Slot| {
+        keyspace.slot(*slot).and_then(|data| data.next_expiry()).is_some_and(|at| at.get() <= clock.get())
+    };
+    let has_locked_expiry =
+        keyspace.is_due(clock) && keyspace.ledger().locks().values().flat_map(|lock| &lock.slots).any(is_due);
+    of_read.max(last.of_everything(applied)) <= since && !has_locked_expiry
 }
 
 #[cfg(test)]

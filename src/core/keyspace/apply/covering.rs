@@ -43,17 +43,27 @@ impl Store {
     }
 }
 
+/// The requested slots that a read covers here. Only a checked read covers those that are locked.
+pub fn slots_to_read(keyspace: &Keyspace, wanted: &SlotRuns, is_checked: bool) -> SlotRuns {
+    let skips_locked = !is_checked && !planted::is(Bug::LockedSlotCovered);
+    let mut covered = SlotRuns::default();
+    for (first, last) in wanted.runs() {
+        let mut from = first.index();
+        while let Some(start) = keyspace.owned().next_in(from).filter(|start| start <= last).map(Slot::index) {
+            let locked = keyspace.ledger().next_closed(start).filter(|_| skips_locked);
+            let gaps = keyspace.owned().next_out(start).into_iter().chain(locked);
+            let end = gaps.map(Slot::index).fold(last.index() + 1, usize::min);
+            covered.push(start..end);
+            from = end + 1;
+        }
+    }
+    covered
+}
+
 impl Keyspace {
-    /// Runs a read-only command on the requested slots that are owned here. Appends the covered slots, then the reply.
-    pub fn read_covering(&self, wanted: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
-        self.read_covering_within(
-            REPLY_BYTES_MAX,
-            &self.covered(wanted, Caller::CURRENT),
-            args,
-            at,
-            Estimates::Allowed,
-            out,
-        )
+    /// Runs a read-only command on [these slots](slots_to_read). Appends them, then the reply.
+    pub fn read_covering(&self, covered: &SlotRuns, args: Args<'_>, at: ReadAt, out: &mut Vec<u8>) -> Read {
+        self.read_covering_within(REPLY_BYTES_MAX, covered, args, at, Estimates::Allowed, out)
     }
 
     fn read_covering_within(
@@ -132,18 +142,7 @@ impl Keyspace {
         if caller.seen < self.ownership() {
             return SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot, caller.seen)));
         }
-        let mut covered = SlotRuns::default();
-        for (first, last) in wanted.runs() {
-            let mut from = first.index();
-            while let Some(start) = self.owned().next_in(from).filter(|start| start <= last).map(Slot::index) {
-                let locked = self.ledger().next_closed(start).filter(|_| !planted::is(Bug::LockedSlotCovered));
-                let gaps = self.owned().next_out(start).into_iter().chain(locked);
-                let end = gaps.map(Slot::index).fold(last.index() + 1, usize::min);
-                covered.push(start..end);
-                from = end + 1;
-            }
-        }
-        covered
+        slots_to_read(self, wanted, false)
     }
 }
 

@@ -7,7 +7,7 @@
 pub(super) mod bounds;
 mod ceiling;
 pub(super) mod checked_read;
-mod covering;
+pub(super) mod covering;
 pub(super) mod dispatch;
 pub(super) mod exactly_once;
 mod held;

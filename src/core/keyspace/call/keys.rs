@@ -127,11 +127,22 @@ impl KeyWriter<'_> {
         self.state.moves.note_replaced(slot, key, &mut self.state.garbage);
         self.state.indexes.mark(key, slot, position);
         self.state.store.changes.note_key(position);
+        if self.state.last_transactions.is_running() {
+            self.note_if_new(key);
+        }
         let old = self.state.store.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
         self.state.recorder.changed(key, self.scope.writer);
         match old {
             Some(value) => self.state.garbage.discard(value),
             None => self.state.recorder.event(EventClass::New, "new", key),
+        }
+    }
+
+    /// Notes that a transaction creates a key, unless it exists. One that has expired does not.
+    #[cold]
+    fn note_if_new(&mut self, key: FullKey<'_>) {
+        if self.live_resident(key, self.log_time()).is_none() {
+            self.state.last_transactions.note_key(key.database);
         }
     }
 
@@ -362,6 +373,7 @@ impl KeyWriter<'_> {
         self.state.blocking.note_removed(key);
         self.state.indexes.mark(key, slot, position);
         self.state.store.changes.note_key(position);
+        self.state.last_transactions.note_key(key.database);
         let is_tracked = self.tracks_removal_of(key);
         self.state.store.change(slot, key.database, |data| {
             if is_tracked {
@@ -447,6 +459,7 @@ impl KeyWriter<'_> {
             let Some(data) = self.state.store.take_out(slot) else { continue };
             self.entry.journal.keep_slot(slot, &data);
             self.state.blocking.note_flushed(slot, &goes);
+            self.state.last_transactions.note_table();
             self.state.store.install(slot, data.without(&goes));
             for (mut database, _) in data.tables().filter(|(database, _)| goes(*database)) {
                 self.state.recorder.table_replaced(database, slot);

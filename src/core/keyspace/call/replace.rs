@@ -77,6 +77,7 @@ impl KeyWriter<'_> {
             self.state.recorder.flushed();
         }
         self.state.recorder.table_replaced(database, slot);
+        self.state.last_transactions.note_table();
         self.state.blocking.note_flushed(slot, |it| it == database);
         if self.state.moves.is_tracking(slot) {
             for record in old.table(database).iter().flat_map(|table| table.records().iter()) {

@@ -21,6 +21,7 @@ pub use work::SlotWork;
 
 use super::commands::tasks::QueueNews;
 use super::store::garbage::Garbage;
+use super::store::last_transactions::LastTransactions;
 use crate::keyspace::Keyspace;
 use crate::keyspace::call::events::Recorder;
 use crate::keyspace::search::Indexes;
@@ -41,6 +42,7 @@ impl Keyspace {
             eviction: self.eviction.fork(),
             tiering: self.tiering.fork(),
             indexes: Indexes::of_fork(),
+            last_transactions: LastTransactions::default(),
             // A client may subscribe while the entry runs.
             recorder: Recorder::of_everything(),
             queue_news: QueueNews::default(),
@@ -69,6 +71,7 @@ impl Keyspace {
             garbage,
             time_jump_ms,
             indexes,
+            last_transactions,
             eviction: _,
             tiering: _,
             buffers: _,
@@ -84,6 +87,7 @@ impl Keyspace {
         self.time_jump_ms += *time_jump_ms;
         self.scripts.adopt(scripts);
         self.indexes.adopt(indexes);
+        self.last_transactions.adopt(last_transactions);
         self.recorder.adopt(recorder);
         self.queue_news.adopt(queue_news);
     }

@@ -2,6 +2,7 @@
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Step;
+use crate::planted::{self, Bug};
 
 impl Keyspace {
     pub(in super::super) fn apply_step(&mut self, step: &Step<'_>) {
@@ -18,6 +19,9 @@ impl Keyspace {
             }
             Step::ImportFinish { id, sequence, log_time, seals, body } => {
                 self.finish_import(*id, *sequence, *log_time, seals, body);
+                if !planted::is(Bug::ImportUnmarked) {
+                    self.last_transactions.note_everything();
+                }
             }
             Step::ImportRefuse { slots } => moves.refuse_imports(slots, garbage),
             Step::Closing => moves.close(garbage),

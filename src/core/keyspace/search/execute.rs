@@ -24,6 +24,7 @@ use crate::protocol::search::{
     query_bytes, text,
 };
 use crate::protocol::wire::Wire;
+use crate::topology::LogIndex;
 
 /// A batch of `DD` ends at this many bytes of keys, or with the slot in which it has looked at this many keys.
 const BATCH_BYTES_MAX: usize = 16 << 10;
@@ -40,6 +41,12 @@ fn envelope_of(args: Args<'_>) -> Option<Envelope<'_>> {
     Envelope::decoded(args.get(args.len() - 1)).filter(|_| args.len() > 2)
 }
 
+/// The last transaction that may have changed a document of a search.
+pub fn last_transaction_of(keyspace: &Keyspace, args: Args<'_>) -> LogIndex {
+    let index = envelope_of(args).and_then(|envelope| keyspace.indexes.find(envelope.definition));
+    index.map_or_else(|| keyspace.last_transactions.any(), |index| index.last_transaction)
+}
+
 /// Runs work that must not take more steps. What it returns after it was cut short is void.
 fn within(steps_max: u64, work: impl FnOnce() -> SearchResult) -> SearchResult {
     let (result, steps) = meter::metered(steps_max, work);
@@ -50,14 +57,14 @@ impl Keyspace {
     /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`.
     pub fn search_unless_slow(
         &self,
-        wanted: &SlotRuns,
+        covered: &SlotRuns,
         args: Args<'_>,
         at: ReadAt,
         slow_steps: u64,
         out: &mut Vec<u8>,
     ) -> Read {
         let start = out.len();
-        let (read, steps) = meter::metered(slow_steps, || self.read_covering(wanted, args, at, out));
+        let (read, steps) = meter::metered(slow_steps, || self.read_covering(covered, args, at, out));
         if steps <= slow_steps {
             return read;
         }

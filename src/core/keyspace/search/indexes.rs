@@ -17,7 +17,7 @@ use crate::keyspace::{FullKey, Garbage, Keyspace, Panic, SlotSet, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::reports::indexes::IndexesReport;
 use crate::protocol::search::Definition;
-use crate::topology::Slot;
+use crate::topology::{LogIndex, Slot};
 
 /// So many pending keys are worth a build before the next tick.
 const BATCH_KEYS: usize = 2048;
@@ -38,6 +38,8 @@ pub(super) struct Index {
     /// Whether a tick has passed since its keys were marked.
     is_due: bool,
     backlog: Backlog,
+    /// No transaction has changed one of its documents after this log index.
+    pub last_transaction: LogIndex,
 }
 
 /// A backlog starts when more keys wait than one build takes, and ends when a build that took all the rest is published. Under steady
@@ -119,6 +121,8 @@ pub struct Indexes {
     may_need_links: bool,
     /// How many link jobs have started. Fields take turns by it.
     link_jobs: usize,
+    /// The log index of the write set that is being applied.
+    transaction: Option<LogIndex>,
 }
 
 impl Indexes {
@@ -171,8 +175,16 @@ impl Indexes {
 
     #[cold]
     fn mark_doc_id(&mut self, key: &[u8], doc_id: DocId) {
-        let covering = self.all.iter_mut().filter(|index| index.definition.covers(key));
-        covering.map(|index| &mut index.pending).chain(&mut self.forked).for_each(|set| set.mark(only(doc_id)));
+        for index in self.all.iter_mut().filter(|index| index.definition.covers(key)) {
+            index.pending.mark(only(doc_id));
+            index.last_transaction = self.transaction.unwrap_or(index.last_transaction);
+        }
+        self.forked.iter_mut().for_each(|set| set.mark(only(doc_id)));
+    }
+
+    /// Says whether the following changes are those of a transaction, and at which log index.
+    pub(in crate::keyspace) const fn set_transaction(&mut self, index: Option<LogIndex>) {
+        self.transaction = index;
     }
 
     /// Notes that all keys of a slot have come or gone (I2).
@@ -294,7 +306,7 @@ impl Keyspace {
 
     /// Drops the indexes that are not wanted, and starts the missing ones with all their slots stale (I3).
     pub fn keep_indexes(&mut self, wanted: &Definitions, garbage: &mut Garbage) {
-        let Self { indexes, store, .. } = self;
+        let Self { indexes, store, last_transactions, .. } = self;
         let is_current = indexes.wanted.as_ref().is_some_and(|it| Arc::ptr_eq(it, wanted));
         if is_current && (!store.is_tiered() || indexes.all.is_empty()) {
             return;
@@ -322,6 +334,7 @@ impl Keyspace {
                     wanted_bytes: u64::MAX,
                     is_due: false,
                     backlog: Backlog::None,
+                    last_transaction: last_transactions.any(),
                 });
             }
         }

@@ -38,7 +38,7 @@ mod vectors;
 mod view;
 
 pub use build::{Build, BuildLimits, Built};
-pub use execute::is_search;
+pub use execute::{is_search, last_transaction_of};
 pub use extract::check_paths;
 pub use indexes::{Definitions, Indexes};
 pub use registry::COMMANDS;

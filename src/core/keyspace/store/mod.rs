@@ -19,6 +19,7 @@ pub(super) mod holdings;
 pub(super) mod item_stream;
 pub(super) mod key;
 pub(super) mod last_access;
+pub(super) mod last_transactions;
 pub(super) mod limits;
 mod mean_ttl;
 pub(super) mod recent_removals;

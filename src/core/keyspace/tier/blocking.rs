@@ -104,12 +104,12 @@ impl Keyspace {
     /// Like [`Self::read_covering`], including cold keys. Blocks.
     pub fn read_covering_blocking(
         &mut self,
-        wanted: &SlotRuns,
+        covered: &SlotRuns,
         args: Args<'_>,
         at: ReadAt,
         out: &mut Vec<u8>,
     ) -> Result<Read, ReadError> {
-        self.with_reader(|it| it.read_covering(wanted, args, at, out))
+        self.with_reader(|it| it.read_covering(covered, args, at, out))
     }
 
     /// Allows `run` to block, and fails if any of its reads did.

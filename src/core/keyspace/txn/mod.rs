@@ -19,6 +19,8 @@ mod commands;
 mod execution;
 mod expiries;
 mod group;
+#[cfg(test)]
+mod last_transaction_tests;
 mod lent;
 mod local_read;
 mod member;
@@ -327,6 +329,8 @@ impl Apply<'_> {
         };
         let mut reply = Vec::new();
         let mut spans = Vec::new();
+        let index = self.state.last_transactions.begin_write_set();
+        self.state.indexes.set_transaction(Some(index));
         for operation in Operation::all_in(work) {
             reply.clear();
             memory_hook::before_command();
@@ -341,6 +345,8 @@ impl Apply<'_> {
                 },
             }
         }
+        self.state.last_transactions.end_write_set();
+        self.state.indexes.set_transaction(None);
         self.state.store.set_clock(now);
     }
 

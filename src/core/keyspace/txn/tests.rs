@@ -31,11 +31,11 @@ fn request(line: &str) -> Vec<u8> {
     out
 }
 
-fn work(line: &str) -> Vec<u8> {
+pub(super) fn work(line: &str) -> Vec<u8> {
     Operation::Command { selection: Selection::DEFAULT, resp3: false, seed: 0, request: &request(line) }.encoded()
 }
 
-fn log(keyspace: &mut Keyspace, step: TxnStep<'_>) -> (Applied, String) {
+pub(super) fn log(keyspace: &mut Keyspace, step: TxnStep<'_>) -> (Applied, String) {
     let (mut bytes, mut out) = (Vec::new(), Vec::new());
     Entry::CrossShard { time: keyspace.log_time(), step: &step.encoded() }.encode(Level::NEWEST, &mut bytes);
     let applied = keyspace.apply(&Entry::decode(&bytes).unwrap(), &mut out).unwrap();

@@ -7,6 +7,7 @@ pub mod coverage;
 pub mod export;
 pub mod frame;
 pub mod identity;
+pub mod lull;
 pub mod migration;
 pub mod node_start;
 pub mod offer;

@@ -18,6 +18,8 @@ pub enum RequestKind {
     /// A read of one key that waits for a limited time while it finds nothing (a long poll). An empty body cancels the client's other
     /// waits.
     Listen,
+    /// A [request about a lull](super::lull).
+    Lull,
 }
 
 /// One command that changes nothing.
@@ -28,6 +30,7 @@ pub struct ReadKind {
     /// Whether it is a command over all keys, prefixed with the [slots](super::coverage) that it should cover.
     pub covers: bool,
     /// Whether its reply is [marked](super::frame::ReplyHead::mark_unchanged) if none of its keys has changed after the request's `floor`.
+    /// For a read over all keys, only the changes of transactions count.
     pub is_checked: bool,
 }
 

@@ -149,6 +149,7 @@ impl Replica {
                 let data = part.data.as_ref().map_or(&[][..], |data| *data);
                 let audited = audit::before(self.log.machine(), data);
                 if let (Some(keyspace), Machine::Data(fork)) = (self.log.keyspace_mut(), &mut write.state) {
+                    crate::keyspace::begin_entry(keyspace, part.index);
                     keyspace.adopt(fork);
                     keyspace.drop_unrecorded();
                 }

@@ -1,8 +1,8 @@
 //! Executes a leader's `strong` reads while their ReadIndex request is in flight, so that its response only has to
 //! release the replies.
 
-use super::ReadPath;
 use super::execution::{execute, must_wait, reply_index};
+use super::{ReadPath, ReadRequest};
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt};
 use crate::node::reads::{Ahead, prefetch};
 use crate::node::replica::{AppliedLog, Context, Migration};
@@ -36,20 +36,22 @@ impl ReadPath {
             if count.is_multiple_of(PREFETCHED_ENTRIES) {
                 prefetch(cx.log.keyspace(), reads[count..].iter());
             }
+            let asked = &ReadRequest::of(read);
             let is_here = !read.after_writes
+                && !(read.covers && read.since.is_some())
                 && !self.slow.precedes(&read.ticket)
                 && !must_wait(cx.log, &read.request)
                 && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))
                 && cx.turn.answers.takes_read(read.ticket);
             let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
-            if !is_here || execute(cx.log, &read.request, read.covers, at, spans, &mut replies) != Ok(Read::Answered) {
+            if !is_here || execute(cx.log, asked, at, spans, &mut replies) != Ok(Read::Answered) {
                 break;
             }
             // A script that read no key must be flagged to its proxy, which a speculative reply cannot do.
             if cx.log.take_read_nothing() {
                 break;
             }
-            ends.push((replies.len(), reply_index(cx.log, read.since, Args::new(&read.request, cx.turn.spans), at)));
+            ends.push((replies.len(), reply_index(cx.log, asked, Args::new(&read.request, cx.turn.spans), at)));
             if replies.len() > AHEAD_BYTES_MAX {
                 break;
             }

@@ -8,12 +8,16 @@
 //!   startup.
 
 mod ahead;
+mod all_keys;
 mod execution;
+mod request;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use self::all_keys::LockWaits;
 use self::execution::{NotRead, execute, must_wait, reply_index};
+use self::request::ReadRequest;
 use super::{AppliedLog, Context, Incoming, Migration};
 use crate::consensus::Group;
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained, is_search};
@@ -21,7 +25,6 @@ use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::Ticket;
 use crate::node::forks::{ForkedRead, ForkedSearch, SlowReads, parse_read};
-use crate::node::limits::permits::Permit;
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
@@ -42,20 +45,6 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The most proofs of freshness that wait for their index. A replica on a full disk may not apply anything for days.
 const PROOFS_MAX: usize = 1024;
 
-#[derive(Clone, Copy)]
-struct ReadRequest<'a> {
-    body: &'a [u8],
-    resp3: bool,
-    selection: Selection,
-    covers: bool,
-    after_writes: bool,
-    since: Option<LogIndex>,
-    at: Option<SlotEpoch>,
-    ticket: Ticket,
-    deadline: Moment,
-    permit: &'a Permit,
-}
-
 /// The request's slot, with the epoch that its proxy knows.
 fn known(head: &RequestHead) -> Option<SlotEpoch> {
     if planted::is(Bug::EpochNotCompared) {
@@ -69,6 +58,7 @@ pub struct ReadPath {
     options: ReadOptions,
     waiting: Reads,
     slow: SlowReads,
+    behind_locks: LockWaits,
     /// Reads that follow writes, each with the number of not yet proposed log entries before it.
     after_proposals: Vec<(usize, WaitingRead)>,
     /// Clients with a read that waits for a tick entry. Their later reads wait behind it, to keep reads monotonic (in order, R1).
@@ -87,6 +77,7 @@ impl ReadPath {
             options: ReadOptions::default(),
             waiting: Reads::default(),
             slow: SlowReads::default(),
+            behind_locks: LockWaits::default(),
             after_proposals: Vec::new(),
             deferred: BTreeSet::new(),
             fresh: None,
@@ -103,12 +94,12 @@ impl ReadPath {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waiting.len() + self.after_proposals.len() + self.slow.len()
+        self.waiting.len() + self.after_proposals.len() + self.slow.len() + self.behind_locks.len()
     }
 
     /// Whether no read and no measurement of staleness is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_idle() && self.only_await_responses()
+        self.waiting.is_idle() && self.behind_locks.is_empty() && self.only_await_responses()
     }
 
     /// Whether all that is in progress waits for the responses to ReadIndex requests that have been sent.
@@ -260,7 +251,8 @@ impl ReadPath {
         self.waiting.is_empty() && log.applied() >= log.group().committed().max(floor)
     }
 
-    /// Executes a read. Returns `false` if it was refused, redirected or held.
+    /// Continues with a read whose level the state satisfies. Returns `false` if it was refused, redirected or held.
+    #[inline(always)]
     fn answer(
         &mut self,
         asked: ReadRequest<'_>,
@@ -268,7 +260,20 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) -> bool {
-        let ReadRequest { body, resp3, selection, covers, ticket, deadline, .. } = asked;
+        if asked.covers && asked.since.is_some() {
+            return self.await_locks(asked, migration, cx);
+        }
+        self.execute_read(asked, clock, migration, cx)
+    }
+
+    fn execute_read(
+        &mut self,
+        asked: ReadRequest<'_>,
+        clock: LogTime,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
+        let ReadRequest { body, resp3, selection, ticket, deadline, .. } = asked;
         if asked.at.is_some_and(|at| migration.is_behind(at, cx.log)) {
             return refuse_read(ticket, RefusalReason::Behind, cx);
         }
@@ -280,10 +285,10 @@ impl ReadPath {
         }
         cx.turn.scratch.clear();
         let at = ReadAt { clock, resp3, selection };
-        match execute(cx.log, body, covers, at, cx.turn.spans, cx.turn.scratch) {
+        match execute(cx.log, &asked, at, cx.turn.spans, cx.turn.scratch) {
             Ok(Read::Answered) => {
                 cx.counts.reads += 1;
-                cx.reply(ticket, reply_index(cx.log, asked.since, Args::new(body, cx.turn.spans), at));
+                cx.reply(ticket, reply_index(cx.log, &asked, Args::new(body, cx.turn.spans), at));
             }
             Ok(Read::NotOwner(slot)) => {
                 migration.redirect_or_hold(ticket, slot, deadline, cx);
@@ -318,12 +323,13 @@ impl ReadPath {
         let is_search = parsed.as_ref().is_some_and(|(_, (_, args))| is_search(*args));
         let Some((keyspace, (_, args))) = parsed else { return refuse_read(ticket, RefusalReason::NoReplica, cx) };
         let state = Box::new(keyspace.fork_for_read(args, at.selection));
-        let index = reply_index(cx.log, asked.since, args, at);
+        let index = reply_index(cx.log, &asked, args, at);
         self.slow.add(ForkedRead {
             ticket,
             deadline,
             body: body.to_vec(),
             covers,
+            is_checked: asked.since.is_some(),
             search: is_search.then(|| ForkedSearch::new(ticket, cx.turn.now, deadline)),
             after_writes,
             at,
@@ -366,24 +372,8 @@ impl ReadPath {
 
     /// Queues a read behind the entries that are about to be proposed.
     fn defer(&mut self, asked: ReadRequest<'_>, cx: &mut Context<'_, '_>) {
-        let ReadRequest { body, resp3, selection, covers, since, at, ticket, deadline, .. } = asked;
-        let (request, floor, came) = (body.to_vec(), cx.log.applied(), cx.turn.now);
-        let after_writes = true;
-        let held = (pin_source(body, cx).unwrap_or_default(), asked.permit.transfer());
-        let read = WaitingRead {
-            ticket,
-            request,
-            resp3,
-            selection,
-            covers,
-            at,
-            after_writes,
-            floor,
-            since,
-            came,
-            deadline,
-            held,
-        };
+        let sources = pin_source(asked.body, cx).unwrap_or_default();
+        let read = ReadRequest { after_writes: true, ..asked }.to_waiting(sources, cx);
         self.after_proposals.push((cx.proposals.seal(), read));
     }
 
@@ -433,6 +423,9 @@ impl ReadPath {
             self.fresh = self.fresh_when_applied.pop_front().map(|(_, asked)| asked);
         }
         self.answer_up_to(applied, migration, cx);
+        if !self.behind_locks.is_empty() && !cx.log.has_failed() {
+            self.answer_unlocked(migration, cx);
+        }
         if !self.deferred.is_empty() && self.after_proposals.is_empty() && !self.waiting.follow_writes() {
             self.deferred.clear();
         }
@@ -466,18 +459,7 @@ impl ReadPath {
                 self.slow.hold(read);
                 continue;
             }
-            let asked = ReadRequest {
-                body: &read.request,
-                resp3: read.resp3,
-                selection: read.selection,
-                covers: read.covers,
-                after_writes: read.after_writes,
-                since: read.since,
-                at: read.at,
-                ticket: read.ticket,
-                deadline: read.deadline,
-                permit: &read.held.1,
-            };
+            let asked = ReadRequest::of(&read);
             if !read.after_writes && self.deferred.contains(&ClientKey::of(&read.ticket)) {
                 self.defer(asked, cx);
                 continue;
@@ -502,11 +484,12 @@ impl ReadPath {
     /// Refuses the waiting reads that match, and returns their tickets.
     fn refuse_where(
         &mut self,
-        matches: impl FnMut(&WaitingRead) -> bool,
+        mut matches: impl FnMut(&WaitingRead) -> bool,
         reason: RefusalReason,
         cx: &mut Context<'_, '_>,
     ) -> Vec<Ticket> {
-        let tickets: Vec<Ticket> = self.waiting.remove(matches).iter().map(|read| read.ticket).collect();
+        let removed = [self.behind_locks.remove(&mut matches), self.waiting.remove(matches)];
+        let tickets: Vec<Ticket> = removed.iter().flatten().map(|read| read.ticket).collect();
         cx.refuse_all(tickets.iter().copied(), reason);
         tickets
     }
@@ -531,6 +514,8 @@ impl ReadPath {
         if !self.slow.is_empty() {
             self.refuse_unstarted(|read| read.deadline + grace <= now, RefusalReason::DeadlinePassed, cx);
         }
+        let locked = self.behind_locks.remove(|read| read.deadline + grace <= now);
+        cx.refuse_all(locked.iter().map(|read| read.ticket), RefusalReason::Locked);
         if !self.waiting.is_empty() {
             self.refuse_where(|read| read.deadline + grace <= now, RefusalReason::DeadlinePassed, cx);
         }
@@ -552,7 +537,7 @@ impl ReadPath {
 
     /// On a follower: refuses the reads that have waited too long.
     pub(super) fn hand_back(&mut self, cx: &mut Context<'_, '_>) {
-        if cx.log.is_leading() || self.waiting.is_empty() {
+        if cx.log.is_leading() || self.waiting.is_empty() && self.behind_locks.is_empty() {
             return;
         }
         let (now, timeout) = (cx.turn.now, FOLLOWER_TIMEOUT + self.round_trip() * 2);

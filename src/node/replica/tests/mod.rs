@@ -1,5 +1,6 @@
 //! Three in-memory nodes with manual message delivery: the read guarantees under partitions and restarts.
 
+mod all_keys;
 mod arrival;
 mod catch_up;
 mod forks;
@@ -65,7 +66,7 @@ impl Answers for Told {
         read(&topics);
     }
     fn reply(&mut self, ticket: Ticket, index: LogIndex, reply: &[u8]) {
-        let reply = String::from_utf8(reply.to_vec()).unwrap();
+        let reply = String::from_utf8_lossy(reply).into_owned();
         assert!(self.replies.insert(ticket.id, (index, reply)).is_none(), "answered twice");
     }
     fn refuse(&mut self, ticket: Ticket, reason: RefusalReason, _leader: Option<ReplicaId>) {

@@ -4,6 +4,7 @@ mod batches;
 mod forks;
 mod groups;
 mod lanes;
+mod lulls;
 mod memory;
 mod once;
 #[cfg(debug_assertions)]
@@ -159,7 +160,9 @@ impl Leader {
                     self.deciding.extend(waiting.map(|(ticket, _)| (step.clone(), ticket.id)));
                     self.log.push(step);
                 }
-                TxnAction::Repeat(ticket, reply) => note_reply(&mut self.replies, ticket.id, &reply),
+                TxnAction::Repeat(ticket, reply) | TxnAction::Reply(ticket, reply) => {
+                    note_reply(&mut self.replies, ticket.id, &reply)
+                }
                 TxnAction::Send(to, _, message) if to == self.shard => own.push(message.body().to_vec()),
                 TxnAction::Send(.., message) => self.sent.push(message.body().to_vec()),
                 TxnAction::Resume(line) => self.resumed.extend(line.iter().map(|held| held.ticket.id)),

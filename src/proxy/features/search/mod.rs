@@ -21,7 +21,7 @@ use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::registry_slot;
 use crate::protocol::search::{RESULT_BYTES_MAX, SearchResult, errors};
 use crate::proxy::clients::{Acceptance, Answer, Deadline, RequestKey};
-use crate::proxy::forward::{AllKeys, Core, RaftShards, Router};
+use crate::proxy::forward::{AllKeys, Core, RaftShards, Router, checks_all_keys};
 use crate::proxy::process::{ClientId, Cursor, Mark};
 use crate::proxy::routing::{Backend, Scatter, ShardMap, SplitPlan};
 use crate::topology::Database;
@@ -43,8 +43,9 @@ impl Searches {
         if let Err(error) = check_search(router, id, spec, args) {
             return router.reject(id, &error);
         }
+        let runs_alone = spec.is_write() || checks_all_keys(router, id);
         let core = &mut router.core;
-        if (spec.is_write() || core.clients[id].is_writing(&core.requests)) && core.clients.wait_for_replies(id) {
+        if (runs_alone || core.clients[id].is_writing(&core.requests)) && core.clients.wait_for_replies(id) {
             return Acceptance::Later;
         }
         if router.backend.has_misplaced(core, id) {
@@ -112,6 +113,7 @@ impl Searches {
 
     fn run_step(&mut self, router: &mut Router, parent: RequestKey, run: Run, step: Step) {
         let is_strong = run.needs_strong_reads();
+        let is_checked = run.fetches_result() && checks_all_keys(router, router.core.requests[parent].client);
         self.begin_step(parent, run);
         let deadline = Deadline::after(router.core.env.now(), router.core.env.settings().limits.request_deadline);
         let enqueued = match step {
@@ -119,8 +121,11 @@ impl Searches {
             Step::Cover(slots, request) => {
                 // The parts only read, even those of `DD`.
                 let spec = by_id(CommandId::FtSearch).expect("it is a command");
-                router.core.requests[parent].backend.all_keys =
-                    Some(Box::new(AllKeys::of_slots(spec, request, deadline, slots, is_strong)));
+                let mut all_keys = AllKeys::of_slots(spec, request, deadline, slots, is_strong);
+                if is_checked {
+                    all_keys.check(router.core.env.now());
+                }
+                router.core.requests[parent].backend.all_keys = Some(Box::new(all_keys));
                 router.backend.nodes.routing.has_slot_map().then(|| router.enqueue_round(parent))
             }
             Step::Registry(request) => ask_registry(router, parent, &request, deadline),

@@ -49,12 +49,15 @@ impl Searches {
         self.all.get_mut(&parent.0).expect("the search has not ended").run = Some(run);
     }
 
+    /// Counts a request's parts as freed, if it is a search.
+    pub fn free_parts(&mut self, parent: RequestKey) {
+        self.part_bytes -= self.all.get_mut(&parent.0).map_or(0, |held| std::mem::take(&mut held.part_bytes));
+    }
+
     /// Counts its parts as freed. Returns `None` if the request is no search.
     pub(super) fn end_step(&mut self, parent: RequestKey) -> Option<Run> {
-        let held = self.all.get_mut(&parent.0)?;
-        self.part_bytes -= std::mem::take(&mut held.part_bytes);
-
-        held.run.take()
+        self.free_parts(parent);
+        self.all.get_mut(&parent.0)?.run.take()
     }
 
     /// Returns whether it was large, so that another search may start now.

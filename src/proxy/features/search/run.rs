@@ -124,6 +124,11 @@ impl Run {
         self.lookups > 0
     }
 
+    /// Whether its last step fetches the hits, rows or tags.
+    pub const fn fetches_result(&self) -> bool {
+        matches!(self.stage, Stage::Results(_) | Stage::Tags)
+    }
+
     pub fn advance(&mut self, replies: &[&[u8]], cx: &Context<'_>) -> Step {
         let mut failures = replies.iter().filter(|reply| is_error(reply));
         if self.lookups < LOOKUPS_MAX

@@ -63,6 +63,11 @@ enum Asked {
     Get(Vec<String>),
 }
 
+/// `TRACE` names the client whose requests are printed.
+fn is_traced(got: &Got) -> bool {
+    std::env::var("TRACE").is_ok_and(|client| client == got.head.client.to_string())
+}
+
 fn words(request: &[u8], spans: &mut Vec<Span>) -> Vec<String> {
     parse_array(request, spans).unwrap();
     spans.iter().map(|s| String::from_utf8(request[s.start as usize..s.end as usize].to_vec()).unwrap()).collect()
@@ -122,7 +127,7 @@ impl Cluster {
     }
 
     fn refuse(&mut self, w: &mut World, at: usize, got: &Got, reason: RefusalReason, moved: Option<SlotLocation>) {
-        if std::env::var("TRACE").is_ok() && got.head.client == 4 {
+        if is_traced(got) {
             eprintln!("REFUSE {at} {} {reason:?} {moved:?}", got.head.id);
         }
         let refused = self.connections[at].refused.entry((got.head.client, got.head.shard)).or_default();
@@ -152,7 +157,7 @@ impl Cluster {
             return self.connections[at].waiting.clear();
         }
         let refused = self.connections[at].refused.get(&(got.head.client, got.head.shard));
-        if std::env::var("TRACE").is_ok() && got.head.client == 4 {
+        if is_traced(&got) {
             eprintln!(
                 "STEP conn {at} node {} live {} {:?} gen {} refused {refused:?} shard {} leaders {:?} id {} name {:?} epoch {:?} {}",
                 self.connections[at].node,

@@ -5,8 +5,8 @@
 //! saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
 //! failed. `atomic` keeps the commands over several keys whole.
 //!
-//! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, or all in
-//! one slot.
+//! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, reads below
+//! `strong`, or all in one slot.
 
 pub mod atomic;
 mod batch;
@@ -62,6 +62,8 @@ pub struct PipelineOrder {
     stage: Stage,
     /// Whether an unanswered request may have skipped its wait.
     has_skipped: bool,
+    /// Whether the unanswered requests only read, and further reads below `strong` need not wait for them.
+    reads_weakly: bool,
     /// In [`Stage::Released`], the shard that failed, if that is known.
     failed_shard: Option<ShardIndex>,
     /// At `all` or behind a run, how much of the input had arrived when that shard failed, and is still not accepted.
@@ -96,6 +98,11 @@ impl PipelineOrder {
     #[inline]
     const fn has_run(&self) -> bool {
         self.run.is_some()
+    }
+
+    /// Whether some of its unanswered reads have been sent again, behind later ones.
+    pub fn has_retried_reads(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.has_retried())
     }
 
     /// The size of the long replies that its run holds.
@@ -214,14 +221,25 @@ fn await_turn<B: Backend>(
     if !reaches_shard(spec, client.session.in_multi()) {
         return Ok(());
     }
+    let is_weak_read = is_weak_read(client, spec, args);
+    let client = &mut router.core.clients[id];
+    client.order.reads_weakly &= is_weak_read;
+    if client.order.reads_weakly {
+        return Ok(());
+    }
+    let client = &router.core.clients[id];
     let Some(oldest) = client.records(&router.core.requests).find(|request| !request.is_done_or_placeholder()) else {
         return Ok(());
     };
     if !client.order.has_skipped && router.shares_queue(oldest, spec, args) {
-        Ok(())
-    } else {
-        router.wait_for_order(id)
+        return Ok(());
     }
+    if !is_weak_read || client.is_writing(&router.core.requests) {
+        return router.wait_for_order(id);
+    }
+    let order = &mut router.core.clients[id].order;
+    (order.has_skipped, order.reads_weakly) = (true, true);
+    Ok(())
 }
 
 fn needs_shard<B: Backend>(
@@ -267,11 +285,15 @@ impl<B: Backend> Router<B> {
                 await_turn(self, id, spec, args)?;
                 return self.refuse_after_failure(id, spec, args);
             }
+            Stage::Reading if client.order.released_bytes > 0 => {
+                await_turn(self, id, spec, args)?;
+                return self.refuse_after_failure(id, spec, args);
+            }
             Stage::Released | Stage::Aborted => {
                 self.core.clients[id].order.has_skipped = true;
                 return self.refuse_after_failure(id, spec, args);
             }
-            Stage::WaitingToBatch if self.may_batch(id) => self.open_batch(id),
+            Stage::WaitingToBatch if self.may_batch(id) && !is_weak_read(client, spec, args) => self.open_batch(id),
             // The input of a memcached client is not searched for reads in advance.
             Stage::Waiting
                 if client.protocol() == ClientProtocol::Memcached
@@ -465,7 +487,7 @@ impl<B: Backend> Router<B> {
         let client = &mut self.core.clients[id];
         debug_assert!(!(client.is_answered() && client.order.has_deferred()), "a deferred request is unanswered");
         if client.is_answered() {
-            client.order.has_skipped = false;
+            (client.order.has_skipped, client.order.reads_weakly) = (false, false);
             client.order.deferred.may_publish = false;
         }
         if client.order.released_bytes > 0 && client.order.stage != Stage::Aborted {
@@ -520,6 +542,16 @@ fn is_stateless(spec: &CommandSpec) -> bool {
         C::Client => spec.own_name() == "id",
         _ => false,
     }
+}
+
+/// Whether a request is a read that is promised no order among other reads, although its client's order limit is `all`.
+fn is_weak_read<B: BackendState>(client: &Client<B>, spec: &CommandSpec, args: Args<'_>) -> bool {
+    client.session.reads() != ReadLevel::Strong
+        && client.session.order() == OrderLimit::ALL
+        && !client.session.in_multi()
+        && only_reads(spec)
+        && spec.id != CommandId::Watch
+        && !spec.may_wait(args)
 }
 
 /// Whether a command is known to have no effect, so that nothing depends on its success.

@@ -165,7 +165,8 @@ fn read_covering(keyspace: &Keyspace, slots: &SlotRuns, line: &str) -> (SlotRuns
     let (bytes, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&bytes, &mut spans).unwrap();
     let at = ReadAt { clock: keyspace.log_time(), selection: Selection::DEFAULT, resp3: false };
-    assert_eq!(keyspace.read_covering(slots, Args::new(&bytes, &spans), at, &mut out), Read::Answered);
+    let covered = crate::keyspace::slots_to_read(keyspace, slots, false);
+    assert_eq!(keyspace.read_covering(&covered, Args::new(&bytes, &spans), at, &mut out), Read::Answered);
     let (covered, reply) = coverage::split(&out).unwrap();
     (covered, String::from_utf8(reply.to_vec()).unwrap())
 }
@@ -188,7 +189,12 @@ fn r15_each_slot_is_covered_once_while_it_moves() {
     let (applied, covered, reply) = cover(&mut source, 1, &SlotRuns::all(), "FLUSHALL");
     assert_eq!((applied, covered.len(), reply.as_str()), (Applied::Reply, 16383, "+OK\r\n"));
     apply(&mut source, 1000, "SET {u}after v");
+    let arrival = crate::topology::LogIndex(20);
+    [crate::topology::LogIndex(10), arrival]
+        .into_iter()
+        .for_each(|index| crate::keyspace::begin_entry(&mut target, index));
     send(&source, &mut target, number, 4096);
+    assert_eq!(target.last_transactions.of_everything(arrival), arrival, "the slot may bring half of a transaction");
     end(&mut source, number, ExportEndHow::Gone);
     assert_eq!(read_covering(&target, &rest, "DBSIZE"), (rest.clone(), ":1\r\n".to_owned()));
     assert_eq!(read_covering(&target, &SlotRuns::all(), "KEYS *"), (rest.clone(), "*1\r\n$4\r\n{t}k\r\n".to_owned()));

@@ -138,7 +138,7 @@ impl<'a> Searcher<'a> {
             for slots in &self.rounds {
                 let mut out = Vec::new();
                 shard.read_covering(
-                    slots,
+                    &crate::keyspace::slots_to_read(shard, slots, false),
                     args,
                     ReadAt { clock: shard.log_time(), resp3: false, selection: Selection::DEFAULT },
                     &mut out,

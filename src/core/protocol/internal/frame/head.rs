@@ -89,9 +89,11 @@ const GUARDED: u8 = 4;
 const GUARD_BYTES: usize = 8;
 /// Marks a blocking command. Shares its field with the cancel reason.
 const BLOCKS: u8 = 8;
-/// In the same field, these mark a cross-shard request and a `Listen` request.
+/// In the same field, these mark a cross-shard request, a `Listen` request and a `Lull` request.
 const ACROSS: u8 = 9;
 const LISTENS: u8 = 10;
+const LULLS: u8 = 11;
+const CHECKED_COVER: u8 = READ_CHECKED | FLAG_COVERS;
 
 const fn flag(flag: u8, is_set: bool) -> u8 {
     if is_set { flag } else { 0 }
@@ -142,6 +144,10 @@ impl RequestHead {
             }
             RequestKind::Listen => {
                 head[51] |= LISTENS << 4;
+                None
+            }
+            RequestKind::Lull => {
+                head[51] |= LULLS << 4;
                 None
             }
         };
@@ -245,11 +251,12 @@ impl RequestHead {
 /// Decodes the request kind from the flags and the `wait` field. Returns `None` for an invalid combination.
 fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Option<RequestKind> {
     let write = match (flags & (FLAG_WRITE | FLAG_TRANSACTION | FLAG_SPLIT | FLAG_COVERS), wait) {
-        (0 | FLAG_COVERS | READ_CHECKED, 0) => {
+        (0 | FLAG_COVERS | READ_CHECKED | CHECKED_COVER, 0) => {
             let after_writes = flags & FLAG_AFTER_WRITES != 0;
             let (covers, is_checked) = (flags & FLAG_COVERS != 0, flags & READ_CHECKED != 0);
             return Some(RequestKind::Read(ReadKind { after_writes, covers, is_checked }));
         }
+        (0, LULLS) => return Some(RequestKind::Lull),
         (0, LISTENS) => return slot.map(|_| RequestKind::Listen),
         (FLAG_WRITE | WRITE_TRANSACTION, ACROSS) => {
             let kind = TxnKind { named: named?, is_transaction: flags & FLAG_TRANSACTION != 0 };
@@ -370,7 +377,6 @@ mod tests {
             (NAMED_WRITE | FLAG_TRANSACTION, BLOCKS, 1, "a transaction that blocks"),
             (FLAG_TRANSACTION, 0, 1, "a transaction that is no write"),
             (WRITE_SPLIT, 0, 1, "a split command without a name"),
-            (FLAG_SPLIT | FLAG_IDENTITY, 0, 1, "and as a read"),
             (NAMED_WRITE | FLAG_SPLIT | FLAG_TRANSACTION, 0, 1, "and as a transaction"),
             (WRITE_TRANSACTION | FLAG_COVERS, 0, 1, "a transaction over all keys"),
             (FLAG_WRITE | FLAG_RETRIED, 0, 1, "a retry without a name"),
@@ -397,6 +403,7 @@ mod tests {
             (RequestHead { level: ReadLevel::Any, ..read(true, false) }, [4, 2]),
             (read(false, true), [64, 0]),
             (head(RequestKind::Read(ReadKind { is_checked: true, ..ReadKind::default() })), [16, 0]),
+            (head(RequestKind::Lull), [0, 0xb0]),
             (write(WriteKind::Command(None)), [1, 0]),
             (RequestHead { resp3: true, level: ReadLevel::Any, ..write(WriteKind::Command(None)) }, [3, 2]),
             (write(WriteKind::Transaction(None)), [9, 0]),
@@ -436,7 +443,7 @@ mod tests {
         let is_good = |flags: u8, level: u8, wait: u8, has_slot: bool| {
             let has = |flag: u8| flags & flag != 0;
             let [write, transaction, split, retried, covers, named] = [1, 8, 16, 32, 64, 128].map(has);
-            let forms = [transaction, split, covers, wait != 0].into_iter().filter(|is_it| *is_it).count();
+            let forms = [transaction, split && write, covers, wait != 0].into_iter().filter(|is_it| *is_it).count();
             // In a read, the flag of a split command asks for a check.
             let needs_write = transaction || wait != 0;
             let needs_name = split && write || retried || wait != 0;
@@ -445,6 +452,7 @@ mod tests {
             (level < 3 || matches!(level, 4..7) && is_whole && write && named && wait == 0)
                 && match wait {
                     ACROSS => is_whole && write && named,
+                    LULLS => !split && !covers && !write && !transaction && (named || !retried),
                     LISTENS => is_whole && !write && !transaction && (named || !retried),
                     _ => is_wait && forms < 2 && (write || !needs_write) && (named || !needs_name),
                 }

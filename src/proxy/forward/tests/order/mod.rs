@@ -1,5 +1,6 @@
 //! The order of a pipeline across shards: which requests wait, and what follows a failure or a disconnect.
 
+mod all_keys;
 mod messages;
 mod reads;
 

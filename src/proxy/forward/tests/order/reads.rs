@@ -226,6 +226,23 @@ fn a_transaction_that_writes_depends_on_the_time_or_meets_an_error_takes_locks()
 }
 
 #[test]
+fn weaker_reads_wait_only_for_writes_and_take_no_locks() {
+    let (mut w, _) = sent("all", &format!("CLIENT READS session; DEL @a; {}; DEL @b", gets(20)));
+    assert_eq!(w.waves(), [1, 20, 1]);
+    w.nothing_left();
+}
+
+#[test]
+fn reads_that_may_fall_back_are_checked_too() {
+    let (mut w, c) = sent("all", "READONLY");
+    assert_eq!(w.read(c), OK);
+    w.send_together(c, &gets(20));
+    assert_eq!(answer(&mut w, ONE, None), 20);
+    assert_eq!(w.read(c), ONE.repeat(20));
+    w.nothing_left();
+}
+
+#[test]
 fn commands_without_keys_do_not_end_a_run() {
     let (mut w, c) = sent("all", &gets(6).replace(';', "; PING; SELECT 0;"));
     assert_eq!(answer(&mut w, ONE, None), 6);

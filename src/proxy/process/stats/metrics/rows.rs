@@ -65,6 +65,7 @@ worker_stats! {
         batched_requests: "batched_requests", "Requests that committed in a batch";
         read_rounds: "read_rounds", "Tries in which the checked reads of a pipeline or transaction were sent together";
         validated_reads: "validated_reads", "Checked reads that were answered";
+        lulls: "lulls", "Times that a read over all keys held back new transactions, because they kept changing its result";
         outage_disconnects: "outage_disconnects", "Connections closed because an outage failed one of their requests";
         early_failures: "early_failures", "Requests for a shard that is down that failed before their deadline, because others waited behind them";
         deferred_messages: "deferred_messages", "Publishing requests that waited for earlier ones while their pipeline continued";

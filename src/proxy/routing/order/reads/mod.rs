@@ -57,7 +57,6 @@ pub(super) fn may_check_reads<B: Backend>(router: &Router<B>, id: ClientId) -> b
         && session.order() != OrderLimit::OFF
         && router.has_several_shards()
         && session.reads() == ReadLevel::Strong
-        && session.fallback().is_none()
         && !session.in_multi()
         && session.tracking().is_none_or(|tracking| !tracking.is_caching)
         && router.backend.enabled_level() >= CHECKED_READS_FROM

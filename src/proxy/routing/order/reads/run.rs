@@ -179,6 +179,10 @@ impl Run {
         Step::Deliver(read)
     }
 
+    pub const fn has_retried(&self) -> bool {
+        !self.indexes.is_empty()
+    }
+
     /// The size of the next try.
     pub fn next_count(&self) -> usize {
         TRY_MIN.max(2 * self.delivered)

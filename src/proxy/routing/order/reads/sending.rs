@@ -80,7 +80,9 @@ fn send_in_parts<B: Backend>(router: &mut Router<B>, id: ClientId, number: u16, 
         return router.core.fail_later(key, errors::NO_OWNER);
     };
     for (part, location) in parts.into_iter().zip(locations) {
-        router.core.requests[part].require_level(ReadLevel::Strong);
+        if is_transaction {
+            router.core.requests[part].require_level(ReadLevel::Strong);
+        }
         router.core.requests[part].deadline.end_with(deadline);
         enqueue_checked(router, part, location, accepted);
     }

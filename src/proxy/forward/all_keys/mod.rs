@@ -6,6 +6,8 @@
 //! sends the remaining slots to their owners, until every slot is covered exactly once. `RANDOMKEY` finishes as soon as any shard returns a
 //! key. If slots remain at the deadline, the client gets an error that says that the result is incomplete.
 //!
+//! A `checked` read keeps no such rest. It starts over until one try covers all slots.
+//!
 //! Each part of a flush is routed by its first slot, like any write, and its record moves with that slot. So a retry is deduplicated,
 //! whatever happens to the shard.
 //!
@@ -13,10 +15,15 @@
 //! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
 //! [search](crate::proxy::features::search).
 
+mod checked;
+mod tries;
+
 use std::time::Duration;
 
+pub use self::checked::checks_all_keys;
+use self::tries::Tries;
 use super::request::PendingKind;
-use super::{Request, Requests};
+use super::{Request, Requests, Router};
 use crate::net::Moment;
 use crate::protocol::command::{CommandSpec, Merge, lookup};
 use crate::protocol::errors;
@@ -27,8 +34,9 @@ use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::request_of;
 use crate::proxy::clients::{Answer, Deadline, RequestKey};
 use crate::proxy::leaders::RoutingTable;
+use crate::proxy::process::ShardIndex;
 use crate::proxy::routing::{KeyLocation, Merged};
-use crate::topology::{SLOT_COUNT, Selection};
+use crate::topology::{LogIndex, SLOT_COUNT, Selection};
 
 /// The maximum number of slots that are probed at once.
 const PROBES_MAX: usize = 256;
@@ -47,6 +55,8 @@ pub struct AllKeys {
     probes_next: bool,
     /// Whether its reads are `strong`, whatever the client's read level.
     is_strong: bool,
+    /// Set if it is a checked read.
+    tries: Option<Tries>,
 }
 
 impl AllKeys {
@@ -63,22 +73,21 @@ impl AllKeys {
         left: SlotRuns,
         is_strong: bool,
     ) -> Self {
-        Self { spec, request, deadline, left, probes_next: false, is_strong }
+        Self { spec, request, deadline, left, probes_next: false, is_strong, tries: None }
+    }
+
+    /// Makes a read of all slots one that shows no half of a transaction.
+    pub fn check(&mut self, now: Moment) {
+        debug_assert!(!self.spec.is_write() && self.left.len() == SLOT_COUNT, "only a whole read can start over");
+        self.tries = Some(Tries::new(now));
+    }
+
+    pub const fn is_checked(&self) -> bool {
+        self.tries.is_some()
     }
 
     pub fn slots_left(&self) -> usize {
         self.left.len()
-    }
-
-    /// Plans the next round. Returns it with the destination and body of each part.
-    pub fn next_round(&mut self, routing: &RoutingTable) -> (Round, Vec<(KeyLocation, Vec<u8>)>) {
-        let (is_probe, deadline) = (self.probes_next, self.deadline);
-        self.probes_next = !is_probe;
-        let spec = if is_probe { lookup(b"scan").expect("SCAN is a command") } else { self.spec };
-        (
-            Round { spec, deadline, is_probe, is_strong: is_probe || self.is_strong },
-            if is_probe { self.probes(routing) } else { self.parts(routing) },
-        )
     }
 
     /// The command for the owners of all remaining slots.
@@ -108,28 +117,86 @@ impl AllKeys {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Command,
+    Probe,
+    /// These three are [steps](tries::Step) of a checked read.
+    Try,
+    Fetch,
+    Lull,
+}
+
 /// What the parts of one round have in common.
-pub struct Round {
-    pub spec: &'static CommandSpec,
+struct Round {
+    spec: &'static CommandSpec,
     deadline: Deadline,
-    is_probe: bool,
+    purpose: Purpose,
     is_strong: bool,
 }
 
 impl Round {
-    pub fn prepare(&self, part: &mut Request, body: Vec<u8>) {
+    fn new(all_keys: &AllKeys, purpose: Purpose, deadline: Deadline) -> Self {
+        let spec = if purpose == Purpose::Probe { lookup(b"scan").expect("SCAN is a command") } else { all_keys.spec };
+        Self { spec, deadline, purpose, is_strong: purpose != Purpose::Command || all_keys.is_strong }
+    }
+
+    /// `known` is the highest index that is known for the part's shard.
+    fn prepare(&self, part: &mut Request, body: Vec<u8>, known: (ShardIndex, LogIndex)) {
         part.deadline.end_with(self.deadline);
-        part.backend.probe = self.is_probe;
         part.fill_with(body);
         if self.is_strong {
             part.require_level(ReadLevel::Strong);
         }
-        if self.is_probe {
+        let it = &mut part.backend;
+        match self.purpose {
+            Purpose::Command => it.kind = PendingKind::AllKeys,
             // A cursor selects a slot only in a spread database.
-            part.selection = Selection::DEFAULT;
-        } else {
-            part.backend.kind = PendingKind::AllKeys;
+            Purpose::Probe => (it.probe, part.selection) = (true, Selection::DEFAULT),
+            Purpose::Try => (it.kind, it.read.since) = (PendingKind::AllKeys, Some(known)),
+            Purpose::Fetch => (it.kind, it.read.since) = (PendingKind::AllKeys, Some((known.0, LogIndex(0)))),
+            Purpose::Lull => (it.kind, it.probe, it.leader_only) = (PendingKind::Lull, true, true),
         }
+    }
+}
+
+/// Every part gets its index before any is sent.
+fn send_round(router: &mut Router, parent: RequestKey, round: &Round, parts: Vec<(KeyLocation, Vec<u8>)>) {
+    let mut allocated = Vec::with_capacity(parts.len());
+    for (location, body) in parts {
+        let part = router.allocate_part(parent, round.spec);
+        let known = (location.shard, router.backend.nodes.routing.applied(location.shard));
+        round.prepare(&mut router.core.requests[part], body, known);
+        allocated.push((part, location));
+    }
+    allocated.into_iter().for_each(|(part, location)| router.enqueue(part, location));
+}
+
+impl Router {
+    /// Sends the parts of the next round of a command over all keys.
+    pub fn enqueue_round(&mut self, parent: RequestKey) {
+        let Some(all_keys) = &mut self.core.requests[parent].backend.all_keys else { return };
+        if all_keys.is_checked() {
+            return checked::send_step(self, parent);
+        }
+        let routing = &self.backend.nodes.routing;
+        let (purpose, parts) = match all_keys.probes_next {
+            true => (Purpose::Probe, all_keys.probes(routing)),
+            false => (Purpose::Command, all_keys.parts(routing)),
+        };
+        all_keys.probes_next ^= true;
+        let round = Round::new(all_keys, purpose, all_keys.deadline);
+        send_round(self, parent, &round, parts);
+    }
+
+    /// Starts the next round of a command over all keys whose parts are all answered. Returns whether there is one.
+    pub fn continue_all_keys(&mut self, parent: RequestKey) -> bool {
+        if self.core.requests[parent].backend.all_keys.as_ref().is_some_and(|it| it.is_checked()) {
+            checked::continue_tries(self, parent);
+        } else if needs_another_round(&self.core.requests, parent, self.core.env.now()) {
+            self.enqueue_round(parent);
+        }
+        self.core.requests[parent].scatter_mut().missing > 0
     }
 }
 
@@ -145,7 +212,7 @@ pub fn note_covered(requests: &mut Requests, part: RequestKey, answer: &[u8]) ->
 }
 
 /// Whether a request whose parts are all answered is a command over all keys that has to continue.
-pub fn needs_another_round(requests: &Requests, parent: RequestKey, now: Moment) -> bool {
+fn needs_another_round(requests: &Requests, parent: RequestKey, now: Moment) -> bool {
     let (Some(all_keys), Answer::Scatter(scatter)) = (&requests[parent].backend.all_keys, &requests[parent].answer)
     else {
         return false;

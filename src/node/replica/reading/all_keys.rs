@@ -1,0 +1,88 @@
+//! Checks the reads over all keys that must not show half of a transaction (docs/internals/order.md).
+//!
+//! Invariant: such a read is executed only after the locks that its replica had at its read index, or later, have been released.
+
+use super::{ReadPath, ReadRequest, refuse_read};
+use crate::keyspace::{ReadAt, shows_no_transaction_since, slots_to_read};
+use crate::node::forks::parse_read;
+use crate::node::reads::WaitingRead;
+use crate::node::replica::{AppliedLog, Context, Migration};
+use crate::planted::{self, Bug};
+use crate::protocol::internal::coverage;
+use crate::protocol::internal::frame::RefusalReason;
+
+/// The reads that wait for locks, each with the number of the newest lock that it waits for. They are in the order of these numbers.
+#[derive(Debug, Default)]
+pub(super) struct LockWaits(Vec<(u64, WaitingRead)>);
+
+impl LockWaits {
+    pub const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    #[inline]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn remove(&mut self, mut matches: impl FnMut(&WaitingRead) -> bool) -> Vec<WaitingRead> {
+        self.0.extract_if(.., |(_, read)| matches(read)).map(|(_, read)| read).collect()
+    }
+
+    fn take_ready(&mut self, log: &AppliedLog) -> Vec<WaitingRead> {
+        let oldest = log.keyspace().and_then(|keyspace| keyspace.ledger().locks().keys().next());
+        let count = self.0.partition_point(|(newest, _)| oldest.is_none_or(|oldest| newest < oldest));
+        self.0.drain(..count).map(|(_, read)| read).collect()
+    }
+}
+
+impl ReadPath {
+    /// Continues with a checked read over all keys whose read index is applied. Returns `false` if it was refused.
+    #[cold]
+    pub(super) fn await_locks(
+        &mut self,
+        asked: ReadRequest<'_>,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
+        let ledger = cx.log.keyspace().map(|keyspace| keyspace.ledger());
+        match ledger.filter(|ledger| !ledger.locks().is_empty() && !planted::is(Bug::EarlierLockIgnored)) {
+            Some(ledger) => self.behind_locks.0.push((ledger.last_lock(), asked.to_waiting(Vec::new(), cx))),
+            None => return self.answer_unless_flagged(asked, migration, cx),
+        }
+        true
+    }
+
+    /// Answers the reads whose locks have been released.
+    #[cold]
+    pub(super) fn answer_unlocked(&mut self, migration: &mut Migration, cx: &mut Context<'_, '_>) {
+        for read in self.behind_locks.take_ready(cx.log) {
+            self.answer_unless_flagged(ReadRequest::of(&read), migration, cx);
+        }
+    }
+
+    /// A flagged read is not executed. Its reply only tells its proxy the slots that are here, and the index for its next try.
+    fn answer_unless_flagged(
+        &mut self,
+        asked: ReadRequest<'_>,
+        migration: &mut Migration,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
+        let ReadRequest { body, resp3, selection, covers, since, ticket, .. } = asked;
+        let (at, index) = (ReadAt { clock: cx.clock(), resp3, selection }, cx.log.state_index());
+        let (Some(keyspace), Some(since), Some((Some(wanted), args))) =
+            (cx.log.keyspace(), since, parse_read(body, covers, cx.turn.spans))
+        else {
+            return refuse_read(ticket, RefusalReason::NoReplica, cx);
+        };
+        let covered = slots_to_read(keyspace, &wanted, true);
+        if covered == wanted && shows_no_transaction_since(keyspace, index, args, at, since) {
+            return self.execute_read(asked, at.clock, migration, cx);
+        }
+        cx.turn.scratch.clear();
+        coverage::put(cx.turn.scratch, &covered);
+        cx.turn.scratch.extend_from_slice(b"$-1\r\n");
+        cx.reply(ticket, index);
+        true
+    }
+}
