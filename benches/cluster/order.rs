@@ -32,6 +32,8 @@ struct Load {
     depth: usize,
     /// Whether each reply is followed by a request at once, as when callers share a connection.
     is_shared: bool,
+    /// How long a connection rests before each pipeline.
+    rest: Duration,
 }
 
 fn encode(commands: &str) -> Vec<u8> {
@@ -86,6 +88,7 @@ impl Load {
         let mut sent = self.depth - step;
         exchange(&next(sent), 0);
         while began.elapsed() < TURN {
+            std::thread::sleep(self.rest);
             exchange(&next(step), step * lines);
             sent += step;
         }
@@ -94,7 +97,14 @@ impl Load {
     }
 }
 
-const SETS: Load = Load { setup: "PING", operation: ("SET key:# $", 1), clients: 64, depth: 32, is_shared: false };
+const SETS: Load = Load {
+    setup: "PING",
+    operation: ("SET key:# $", 1),
+    clients: 64,
+    depth: 32,
+    is_shared: false,
+    rest: Duration::ZERO,
+};
 const GETS: Load = Load { operation: ("GET key:#", 2), ..SETS };
 const MIX: (&str, usize) = (
     "GET key:#; GET key:#; GET key:#; GET key:#; SET key:# $; GET key:#; GET key:#; GET key:#; GET key:#; GET key:#",
@@ -103,22 +113,51 @@ const MIX: (&str, usize) = (
 const MGET: &str = "MGET key:# key:# key:# key:# key:# key:# key:# key:# key:# key:#";
 const MSET: &str = "MSET key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $ key:# $";
 
-/// A ratio of two loads. A further one may run concurrently with both.
+const INDEX: &str = "FT.CREATE docs PREFIX 1 doc: SCHEMA f TAG";
+
+/// A ratio of two loads. A further one may run concurrently with each.
 struct Row {
     name: &'static str,
     target: Target,
     loads: [Load; 2],
-    writer: Option<Load>,
+    beside: Option<[Load; 2]>,
+}
+
+/// A load with the default order limit, and with limit 4.
+const fn at_both_limits(load: Load) -> [Load; 2] {
+    [load, Load { setup: "CLIENT ORDER 4", ..load }]
+}
+
+const fn row(name: &'static str, (goal, floor): (f64, f64), load: Load) -> Row {
+    Row { name, target: Target { goal, floor }, loads: at_both_limits(load), beside: None }
+}
+
+/// They need [`INDEX`].
+fn rows_over_all_keys() -> Vec<Row> {
+    let load = |commands, lines, clients| Load { operation: (commands, lines), clients, depth: 1, ..SETS };
+    let (keys, count) = (load("KEYS none*", 1, 1), load("DBSIZE", 1, 16));
+    let search = load("FT.SEARCH docs @f:{none} LIMIT 0 0", 2, 16);
+    let unrelated = load("MULTI; SET key:# $; SET key:# $; EXEC", 6, 16);
+    let related = load("MULTI; HSET doc:# f x; HSET doc:# f y; EXEC", 6, 16);
+    let beside = |name, target, load, other| Row { beside: Some(at_both_limits(other)), ..row(name, target, load) };
+    vec![
+        row("all keys: KEYS", (1.0, 0.9), keys),
+        row("all keys: DBSIZE", (1.0, 0.9), count),
+        row("all keys: searches", (1.0, 0.9), search),
+        beside("all keys: KEYS, beside unrelated transactions", (1.0, 0.9), keys, unrelated),
+        beside("all keys: searches, beside unrelated transactions", (1.0, 0.9), search, unrelated),
+        beside(
+            "all keys: transactions, beside rare searches",
+            (1.0, 0.9),
+            related,
+            Load { clients: 1, rest: TURN / 2, ..search },
+        ),
+        beside("all keys: transactions, beside their searches", (0.5, 0.3), related, search),
+        beside("all keys: searches, beside their transactions", (0.3, 0.1), search, related),
+    ]
 }
 
 fn rows(shards: usize) -> Vec<Row> {
-    // The default, relative to order limit 4.
-    let row = |name, (goal, floor), load| Row {
-        name,
-        target: Target { goal, floor },
-        loads: [load, Load { setup: "CLIENT ORDER 4", ..load }],
-        writer: None,
-    };
     let of_writes = |goal: f64, floor: f64| if shards < 64 { (goal, floor) } else { (goal.min(0.5), floor.min(0.3)) };
     let jobs = |commands| Load { operation: (commands, 2), clients: 16, depth: 16, ..SETS };
     let queued = Load {
@@ -133,7 +172,7 @@ fn rows(shards: usize) -> Vec<Row> {
         row("GET, 1 x 1000", (0.95, 0.8), Load { clients: 1, depth: 1000, ..GETS }),
         row("GET, 64 callers on one connection", (0.95, 0.8), Load { clients: 1, depth: 64, is_shared: true, ..GETS }),
         Row {
-            writer: Some(Load { setup: "CLIENT ORDER 1", clients: 2, ..SETS }),
+            beside: Some([Load { setup: "CLIENT ORDER 1", clients: 2, ..SETS }; 2]),
             ..row("GET, 64 x 32, with a writer", (0.8, 0.6), GETS)
         },
         row("MGET of 10", (0.95, 0.85), Load { operation: (MGET, 21), depth: 1, ..SETS }),
@@ -163,6 +202,21 @@ fn preload(port: u16) {
     client.exchange(&Vec::from_iter((0..KEYS).map(set)));
 }
 
+fn measure(row: &Row, shards: usize, port: u16, table: &mut Table) {
+    let rate = |side: &usize| {
+        std::thread::scope(|scope| {
+            if let Some(others) = row.beside {
+                scope.spawn(move || others[*side].rate(port));
+            }
+            row.loads[*side].rate(port)
+        })
+    };
+    for round in 0..table.rounds() {
+        table.add(&format!("{shards} shards: {}", row.name), row.target, alternate(round, &[0, 1], rate));
+    }
+    table.print_rows();
+}
+
 pub fn main() -> ExitCode {
     let (counts, words): (Vec<String>, Vec<String>) =
         arguments().into_iter().partition(|it| it.parse::<usize>().is_ok());
@@ -176,22 +230,10 @@ pub fn main() -> ExitCode {
         shards.iter().for_each(|shard| cluster.await_health(shard));
         let port = cluster.proxy_port;
         preload(port);
-        for row in
-            rows(count).into_iter().filter(|row| words.is_empty() || words.iter().any(|it| row.name.contains(it)))
-        {
-            let rate = |load: &Load| {
-                std::thread::scope(|scope| {
-                    if let Some(writer) = row.writer {
-                        scope.spawn(move || writer.rate(port));
-                    }
-                    load.rate(port)
-                })
-            };
-            for round in 0..table.rounds() {
-                table.add(&format!("{count} shards: {}", row.name), row.target, alternate(round, &row.loads, rate));
-            }
-            table.print_rows();
-        }
+        let is_wanted = |row: &Row| words.is_empty() || words.iter().any(|it| row.name.contains(it));
+        rows(count).into_iter().filter(is_wanted).for_each(|row| measure(&row, count, port, &mut table));
+        crate::resp::Client::connect(port).ask(INDEX);
+        rows_over_all_keys().into_iter().filter(is_wanted).for_each(|row| measure(&row, count, port, &mut table));
     }
     if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -392,6 +392,10 @@ pub fn outcome(action: &Action, answer: Answer) -> Outcome {
         _ if rest.starts_with("the part of this request") => Outcome::Unknown,
         "TIMEOUT" if rest.starts_with("the outcome of this write is unknown") => Outcome::Unknown,
         "TIMEOUT" if !action.is_write() => Outcome::NotApplied,
+        // A transaction that only reads is sent as checked reads.
+        "TIMEOUT" if matches!(action, Action::Bank(Bank::Read)) && text.starts_with(errors::READ_TIMED_OUT) => {
+            Outcome::NotApplied
+        }
         _ if text == errors::UNREADABLE && !action.is_write() => Outcome::NotApplied,
         "UNAVAILABLE" | "OOM" | "EXECABORT" => Outcome::NotApplied,
         _ => panic!("{action:?} is answered by an error: {text}"),

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The rate of 100 concurrent callers on one ioredis connection, at the default order limit and at `all`.
+"""The rate of 100 concurrent callers on one ioredis connection, at order limit 4 and at the default, `all`.
 
 Three nodes with four shards run behind a proxy. ROUNDS (5) alternates the two limits. PONTOON names the program (target/release/pontoon).
 It needs redis-benchmark and node, with ioredis in NODE_PATH.
@@ -48,16 +48,16 @@ def rate(port: int, order: str, write_percent: int) -> float:
 
 def main() -> None:
     program = find_optimized_pontoon()
-    print(f"{program}\n| requests/s | default | all | ratio |\n| --- | --- | --- | --- |")
+    print(f"{program}\n| requests/s | 4 | all | ratio |\n| --- | --- | --- | --- |")
     with local_cluster(program, 3, [table("placement", shards=4, replicas=3)]) as cluster:
         benchmark(cluster, "set", KEYS, "-P", 32, "-n", 10 * KEYS)
         port = cluster.proxies[0].port
         for write_percent in [0, 10, 100]:
             rounds = [[rate(port, order, write_percent) for order in ("4", "all")] for _ in range(ROUNDS)]
-            ratios = [ordered / default for default, ordered in rounds]
-            default, ordered = (statistics.median(side) for side in zip(*rounds, strict=True))
+            ratios = [ordered / unordered for unordered, ordered in rounds]
+            unordered, ordered = (statistics.median(side) for side in zip(*rounds, strict=True))
             spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
-            print(f"| {write_percent}% SET | {default:,.0f} | {ordered:,.0f} | {spread} |", flush=True)
+            print(f"| {write_percent}% SET | {unordered:,.0f} | {ordered:,.0f} | {spread} |", flush=True)
 
 
 if __name__ == "__main__":

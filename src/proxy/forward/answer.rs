@@ -217,6 +217,8 @@ pub fn original_request(request: &Request) -> Cow<'_, [u8]> {
             joined.into()
         }
         PendingKind::AllKeys => without_slots(request.body()).into(),
+        // No client has sent it, so the slow log gets nothing.
+        PendingKind::Lull => Cow::default(),
         _ => request.body().into(),
     }
 }

@@ -40,6 +40,15 @@ enum Reroute {
     Parted,
 }
 
+/// Whether a command can still be split if its coordinator cannot execute it. Its parts would follow the requests behind it, which only a
+/// run of reads puts right.
+fn may_be_split_later(core: &Core, key: RequestKey) -> bool {
+    let (request, client) = (&core.requests[key], &core.clients[core.requests[key].client]);
+    matches!(request.answer, Answer::Plain)
+        && client.session.is_atomic(true)
+        && (client.newest() == Some(key) || request.delivery.read_number.is_some())
+}
+
 impl RaftShards {
     /// Learns a slot's location from a refusal. Returns whether the request can be retried elsewhere immediately.
     pub(super) fn learn_locations(&mut self, core: &mut Core, key: RequestKey, refusal: &Refusal) -> bool {
@@ -185,10 +194,7 @@ impl RaftShards {
                     self.unlog(core, key);
                     self.release_write_id(core, key);
                     core.requests[key].make_cross_shard();
-                    // Only an awaited command is split if its coordinator cannot execute it.
-                    if matches!(core.requests[key].answer, Answer::Plain)
-                        && core.clients[client_id].session.is_atomic(true)
-                    {
+                    if may_be_split_later(core, key) {
                         core.await_answer(key);
                     }
                     move_to(core, key, to, &mut queues);

@@ -274,9 +274,8 @@ impl Frontend<RaftShards> {
         let input = link.begin_input(bytes, now);
         match self.receive_frames(node, &input) {
             Ok(end) => {
-                let links = &mut self.router.backend.nodes.links;
-                links.confirm_to_hub(node);
-                links[node].end_input(input, &end, now);
+                self.features.pubsub.confirm(&mut self.router, Some(node));
+                self.router.backend.nodes.links[node].end_input(input, &end, now);
             }
             Err(reason) => self.with_nodes(|nodes, cx| nodes.give_up_link(cx, node, &reason)),
         }

@@ -16,6 +16,8 @@ pub struct HubLink {
     /// The position reached in the node's relay feed, and whether it still has to be confirmed.
     pub(crate) position: FeedPosition,
     pub(crate) owes_confirmation: bool,
+    /// The last index that was confirmed on this connection.
+    pub(crate) confirmed: u64,
     pub(crate) synced: u64,
     /// A `Sync` that the node has not answered in time. Fences do not wait for it until it has.
     pub(crate) overdue_sync: u64,
@@ -51,12 +53,13 @@ impl Links {
         }
     }
 
-    /// Confirms the position in a node's relay feed, once for all batches that arrived together.
+    /// Confirms the position in a node's relay feed, or only the indexes up to `limit`.
     #[inline]
-    pub(crate) fn confirm_to_hub(&mut self, node: NodeIndex) {
+    pub(crate) fn confirm_to_hub(&mut self, node: NodeIndex, limit: Option<u64>) {
         let hub = &mut self[node].hub;
-        if std::mem::take(&mut hub.owes_confirmation) {
-            let index = hub.position.index;
+        if hub.owes_confirmation && limit.is_none_or(|limit| limit > hub.confirmed) {
+            let index = hub.position.index.min(limit.unwrap_or(u64::MAX));
+            (hub.confirmed, hub.owes_confirmation) = (index, limit.is_some());
             self.send_to_hub(node, ToHub::Confirm { index });
         }
     }

@@ -128,7 +128,7 @@ impl KeyWriter<'_> {
         self.state.indexes.mark(key, slot, position);
         self.state.store.changes.note_key(position);
         if self.state.last_transactions.is_running() {
-            self.note_if_new(key);
+            self.note_put_by_transaction(key, &value, expire_at);
         }
         let old = self.state.store.change(slot, key.database, |data| data.put(position, key, value, expire_at, now_ms));
         self.state.recorder.changed(key, self.scope.writer);
@@ -138,12 +138,31 @@ impl KeyWriter<'_> {
         }
     }
 
-    /// Notes that a transaction creates a key, unless it exists. One that has expired does not.
+    /// Notes a key that a transaction is about to set, unless it exists, and will exist for just as long.
     #[cold]
-    fn note_if_new(&mut self, key: FullKey<'_>) {
-        if self.live_resident(key, self.log_time()).is_none() {
+    fn note_put_by_transaction(&mut self, key: FullKey<'_>, value: &Value, expire_at: Option<ExpireAt>) {
+        let keeps_lifetime = |old: &Record| {
+            old.expire_at() == expire_at && old.value.next_field_expiry().or(value.next_field_expiry()).is_none()
+        };
+        if !self.live_resident(key, self.log_time()).is_some_and(keeps_lifetime) {
             self.state.last_transactions.note_key(key.database);
         }
+    }
+
+    /// Like [`Self::edit_and_report`], and notes the key if it has fields that expire, because it goes with the last of them.
+    #[cold]
+    fn edit_by_transaction(&mut self, key: &[u8], change: &mut dyn FnMut(&mut Value) -> Changed) -> Option<()> {
+        let mut has_timers = false;
+        let edited = self.edit_and_report(key, &mut |value| {
+            has_timers = value.next_field_expiry().is_some();
+            let changed = change(value);
+            has_timers |= value.next_field_expiry().is_some();
+            changed
+        });
+        if has_timers {
+            self.state.last_transactions.note_key(self.scope.selection.database);
+        }
+        edited
     }
 
     /// Modifies a value in place. Returns `None` if the key does not exist.
@@ -160,7 +179,15 @@ impl KeyWriter<'_> {
     }
 
     /// The body of [`Self::edit`]. It is not generic, so that its many callers share one copy.
+    #[inline(never)]
     fn edit_value(&mut self, key: &[u8], change: &mut dyn FnMut(&mut Value) -> Changed) -> Option<()> {
+        match self.state.last_transactions.is_running() {
+            true => self.edit_by_transaction(key, change),
+            false => self.edit_and_report(key, change),
+        }
+    }
+
+    fn edit_and_report(&mut self, key: &[u8], change: &mut dyn FnMut(&mut Value) -> Changed) -> Option<()> {
         let change = |value: &mut Value| (change(value), ());
         let key = self.selected(key);
         let (slot, position, now_ms) = (key.slot(), self.position(key.bytes), self.log_time().get());
@@ -336,6 +363,10 @@ impl KeyWriter<'_> {
         let key = self.selected(key);
         let (slot, position) = (key.slot(), self.position(key.bytes));
         self.entry.journal.keep_expiry(&self.state.store, key);
+        if self.state.last_transactions.is_running() {
+            self.state.last_transactions.note_key(key.database);
+            self.state.indexes.mark(key, slot, position);
+        }
         self.state.store.changes.note_key(position);
         if self.state.moves.is_tracking(slot) {
             self.note_edit(slot, key);

@@ -1,7 +1,7 @@
 //! [`LastTransactions`]: when cross-shard transactions last changed which keys there are. Reads over all keys ask for it
 //! (docs/internals/order.md). It is not replicated.
 //!
-//! Invariant: no transaction has created or removed a key of a database after [`LastTransactions::of_keys`].
+//! Invariant: no transaction has created or removed a key of a database, or changed when one expires, after [`LastTransactions::of_keys`].
 
 use crate::planted::{self, Bug};
 use crate::topology::{Database, LogIndex};
@@ -49,7 +49,7 @@ impl LastTransactions {
         self.is_running
     }
 
-    /// Notes that a key is created or removed.
+    /// Notes that a key is created or removed, or that its expiry changes.
     #[inline]
     pub fn note_key(&mut self, database: Database) {
         if self.is_running {
@@ -86,7 +86,7 @@ impl LastTransactions {
         self.start.min(applied).max(self.all.unwrap_or_default())
     }
 
-    /// The last transaction that has created or removed a key of this database, apart from [those](Self::of_everything).
+    /// The last transaction that has [noted a key](Self::note_key) of this database, apart from [those](Self::of_everything).
     pub fn of_keys(&self, database: Database) -> LogIndex {
         self.by_database[usize::from(database.byte())]
     }

@@ -62,6 +62,11 @@ fn only_the_transactions_that_could_change_a_result_flag_it() {
         ("DEL plain", [true, false]),
         ("HSET doc f 2", [false, true]),
         ("DEL doc", [true, true]),
+        ("INCR brief", [false, false]),
+        ("SET plain 2 PX 5000", [true, false]),
+        ("PERSIST brief", [true, false]),
+        ("PEXPIRE doc 5000", [true, true]),
+        ("HPEXPIRE doc 5000 FIELDS 1 f", [true, true]),
     ] {
         let [mut of_transaction, mut of_write] = [(); 2].map(|()| prepared());
         [&mut of_transaction, &mut of_write].into_iter().for_each(keep_index);

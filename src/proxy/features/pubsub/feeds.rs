@@ -93,7 +93,7 @@ impl Feeds {
         // A starting worker connects to the nodes that the other workers already use.
         let is_starting = hub.number == 0 && now.since(self.started) < WARM_UP;
         hub.warm_at = if is_starting { now } else { now + WARM_UP };
-        (hub.number, hub.synced, hub.owes_confirmation) = (hub.number + 1, 0, false);
+        (hub.number, hub.synced, hub.owes_confirmation, hub.confirmed) = (hub.number + 1, 0, false, 0);
         hub.allowance_bytes = None;
         if self.is_joined {
             register(node, Some(hub.position), session, subscriptions, links);

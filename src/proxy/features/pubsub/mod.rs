@@ -6,6 +6,7 @@
 
 mod barriers;
 mod broadcast;
+mod confirmations;
 mod feeds;
 mod fences;
 mod fencing;
@@ -19,6 +20,7 @@ mod tracking;
 use std::time::Duration;
 
 use self::barriers::{Barriers, UNSUBSCRIBES, Wait, can_receive_own_messages};
+use self::confirmations::Confirmations;
 use self::feeds::{BatchSource, Feeds};
 use self::fences::{Fences, Held, Questions};
 use self::lanes::PublishLane;
@@ -63,6 +65,7 @@ pub struct PubSub {
     fences: Fences,
     questions: Questions,
     receipts: Receipts,
+    confirmations: Confirmations,
     /// The value of `tracking-table-max-keys`.
     tracked_keys_max: Option<usize>,
     /// The parameters' change count when they were last read.
@@ -301,6 +304,7 @@ impl PubSub {
         if !self.feeds.is_joined() {
             return;
         }
+        self.confirm(router, None);
         self.follow_parameters(router);
         self.follow_shards(router, false);
         let late = self.receipts.expire(router.backend.nodes.links.round_trip(), router.core.env.now());
@@ -368,6 +372,12 @@ impl PubSub {
         Ok(())
     }
 
+    /// Confirms the messages that have arrived, as far as it may. Call it after each input from a `node`.
+    #[inline]
+    pub fn confirm(&mut self, router: &mut Router, node: Option<NodeIndex>) {
+        self.confirmations.send(node, &router.core, &mut router.backend.nodes.links);
+    }
+
     fn receive_relayed(
         &mut self,
         router: &mut Router,
@@ -420,7 +430,11 @@ impl PubSub {
                     self.note_gap(router, Some(node), NoticeKind::Events, router.core.env.now().since(published))
                 }
                 Notice::Message { .. } | Notice::Event { .. } => {
+                    let is_message = matches!(notice, Notice::Message { .. });
                     self.subscriptions.deliver(notice, published, &mut buffers, |id, message, shared| {
+                        if is_message {
+                            self.confirmations.await_replies(node, id, &router.core, &router.backend.nodes.links);
+                        }
                         router.core.push_in_order(id, message, shared);
                         router.core.env.stats().messages.add(1);
                     });

@@ -11,8 +11,8 @@
 //! Each part of a flush is routed by its first slot, like any write, and its record moves with that slot. So a retry is deduplicated,
 //! whatever happens to the shard.
 //!
-//! Invariant: no later request of the client is accepted until such a command is answered, and one that writes starts only after all
-//! earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
+//! Invariant: no later request of the client is accepted until such a command is answered, and one that writes or is checked starts only
+//! after all earlier requests are answered. The command touches every slot, and reaches some of them late. Reads may follow a
 //! [search](crate::proxy::features::search).
 
 mod checked;

@@ -69,6 +69,30 @@ fn a_complete_feed_is_no_gap_even_if_the_catalog_overtakes_its_end() {
     assert_eq!(w.closed, []);
 }
 
+#[test]
+fn a_message_is_confirmed_once_the_replies_before_it_are_known_or_late() {
+    use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY};
+    let (mut w, c) = subscribed();
+    w.send(c, &["HELLO", "3"]);
+    let publish = |w: &mut World, index| {
+        let (position, mut notices) = (FeedPosition { index, part: 1 }, Vec::new());
+        Notice::Publisher { session: SessionId(9), lane: 0, sequence: index }.append(&mut notices);
+        Notice::Message { is_sharded: false, channel: b"news", body: b"x" }.append(&mut notices);
+        w.feed(2, |out| FromHub::Batch { feed: RELAY, position, age: Duration::ZERO, notices: &notices }.frame(out));
+        w.turn();
+        w.nodes[2].confirmed
+    };
+    assert_eq!(publish(&mut w, 1), 1);
+    w.send_together(c, "GET @a");
+    assert_eq!([2, 3].map(|index| publish(&mut w, index)), [1, 1]);
+    w.answer_all("_\r\n");
+    assert_eq!(w.nodes[2].confirmed, 3);
+    w.send_together(c, "GET @a");
+    assert_eq!(publish(&mut w, 4), 3);
+    w.tick(100);
+    assert_eq!([w.nodes[2].confirmed, publish(&mut w, 5)], [4, 5]);
+}
+
 /// Invalidations come in time (docs/internals/messages.md).
 mod invalidations {
     use super::*;

@@ -121,6 +121,8 @@ struct FakeNode {
     got: Vec<Got>,
     /// The lane and sequence number of each message that it has not relayed yet.
     messages: Vec<(u8, u64)>,
+    /// The last index of its relay feed that the proxy has confirmed.
+    confirmed: u64,
     heartbeats: u64,
     /// The revisions with which it was asked for a newer catalog.
     asked: Vec<Revision>,
@@ -328,6 +330,9 @@ impl World {
                 Kind::Proxy => self.nodes[node].report = Some(serde_json::from_slice(message.payload).unwrap()),
                 Kind::Messages if let Ok(ToHub::Relay { lane, sequence, .. }) = ToHub::decode(message.payload) => {
                     self.nodes[node].messages.push((lane, sequence));
+                }
+                Kind::Messages if let Ok(ToHub::Confirm { index }) = ToHub::decode(message.payload) => {
+                    self.nodes[node].confirmed = index;
                 }
                 Kind::Indexes => {}
                 Kind::Load => self.nodes[node].loads += 1,

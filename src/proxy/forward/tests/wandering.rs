@@ -233,8 +233,10 @@ impl Cluster {
         let mut reply = String::new();
         for (sequence, words) in &pieces {
             let slots = slots_of(words);
-            if foreign(&slots[0]) {
-                return self.elsewhere(w, at, got, slots[0], &state, dice);
+            // A coordinator may be chosen by a hot slot.
+            let record = got.head.slot.filter(|_| got.is_cross_shard()).unwrap_or(slots[0]);
+            if foreign(&record) {
+                return self.elsewhere(w, at, got, record, &state, dice);
             }
             if let Some(known) = self.records.get(&(identity.id.session.0, *sequence)) {
                 reply.push_str(known);
