@@ -70,7 +70,8 @@ impl FullNode {
         let mut cluster = one_node(program(), self.policy);
         let (is_restored, text) = run(&cluster, &["restore", &backup]);
         assert!(is_restored, "{text}");
-        self.cluster.end();
+        // Today's `verify` does not talk to the old release.
+        self.cluster.abandon();
         cluster.start_proxy(&[LONGEST_DEADLINE]);
         assert_eq!(count_keys(&cluster), self.keys);
         (Self { cluster, ..self }, text)

@@ -117,7 +117,8 @@ fn pontoon(dir: &Path, port: u16, threads: usize, backends: &Backends) -> Launch
         text += &shard;
     }
     let path = file(dir, &format!("redis-{port}.toml"), &text)?;
-    Ok((binary(), words(&format!("proxy --config {path} --listen 127.0.0.1:{port} --workers {threads}"))))
+    // The other proxies keep no order across servers either.
+    Ok((binary(), words(&format!("proxy --config {path} --listen 127.0.0.1:{port} --workers {threads} --order 4"))))
 }
 
 fn pontoon_before(dir: &Path, port: u16, threads: usize, backends: &Backends) -> Launch {

@@ -54,6 +54,7 @@ static HANDLERS: [Option<Handler>; CommandId::COUNT] = {
     handlers
 };
 
+#[inline]
 pub fn write(spec: &CommandSpec, call: &mut WriteCall<'_>) -> CommandResult {
     match HANDLERS[spec.id.number()] {
         Some(Handler::Write(carry_out)) if spec.returns_values => {

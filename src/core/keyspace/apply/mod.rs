@@ -251,6 +251,7 @@ impl Keyspace {
 }
 
 impl Apply<'_> {
+    #[inline(always)]
     fn apply_one(
         &mut self,
         entry: &Entry<'_>,
@@ -511,7 +512,7 @@ impl Apply<'_> {
     }
 
     /// The first slot of a request that the entry may not use, if any.
-    #[inline]
+    #[inline(always)]
     pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
         self.state.foreign_slot(spec, args, self.scope.selection, self.scope.caller.seen)
     }

@@ -129,6 +129,7 @@ impl Text {
     }
 
     /// A string that is stored as bytes, even if it parses as an integer.
+    #[inline]
     pub fn plain(bytes: &[u8]) -> Self {
         Self::form(bytes, false)
     }

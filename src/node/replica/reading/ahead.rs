@@ -1,6 +1,7 @@
 //! Executes a leader's `strong` reads while their ReadIndex request is in flight, so that its response only has to
 //! release the replies.
 
+use super::all_keys::passes_at_once;
 use super::execution::{execute, must_wait, reply_index};
 use super::{ReadPath, ReadRequest};
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt};
@@ -37,13 +38,13 @@ impl ReadPath {
                 prefetch(cx.log.keyspace(), reads[count..].iter());
             }
             let asked = &ReadRequest::of(read);
+            let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             let is_here = !read.after_writes
-                && !(read.covers && read.since.is_some())
+                && (!read.covers || read.since.is_none() || passes_at_once(cx.log, asked, at, spans))
                 && !self.slow.precedes(&read.ticket)
                 && !must_wait(cx.log, &read.request)
                 && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))
                 && cx.turn.answers.takes_read(read.ticket);
-            let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             if !is_here || execute(cx.log, asked, at, spans, &mut replies) != Ok(Read::Answered) {
                 break;
             }

@@ -8,8 +8,9 @@ use crate::node::forks::parse_read;
 use crate::node::reads::WaitingRead;
 use crate::node::replica::{AppliedLog, Context, Migration};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::coverage;
+use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::resp::request::Span;
 
 /// The reads that wait for locks, each with the number of the newest lock that it waits for. They are in the order of these numbers.
 #[derive(Debug, Default)]
@@ -34,6 +35,22 @@ impl LockWaits {
         let count = self.0.partition_point(|(newest, _)| oldest.is_none_or(|oldest| newest < oldest));
         self.0.drain(..count).map(|(_, read)| read).collect()
     }
+}
+
+/// The slots of a read that are here, and whether it passes its check. `None` if it is malformed.
+fn check(log: &AppliedLog, asked: &ReadRequest<'_>, at: ReadAt, spans: &mut Vec<Span>) -> Option<(SlotRuns, bool)> {
+    let (keyspace, (wanted, args)) = log.keyspace().zip(parse_read(asked.body, asked.covers, spans))?;
+    let covered = slots_to_read(keyspace, wanted.as_ref()?, true);
+    let passes = wanted.as_ref() == Some(&covered)
+        && shows_no_transaction_since(keyspace, log.state_index(), args, at, asked.since?);
+    Some((covered, passes))
+}
+
+/// Whether a checked read over all keys has no lock to wait for, and passes its check.
+#[cold]
+pub(super) fn passes_at_once(log: &AppliedLog, asked: &ReadRequest<'_>, at: ReadAt, spans: &mut Vec<Span>) -> bool {
+    log.keyspace().is_some_and(|keyspace| keyspace.ledger().locks().is_empty())
+        && check(log, asked, at, spans).is_some_and(|(_, passes)| passes)
 }
 
 impl ReadPath {
@@ -68,21 +85,18 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) -> bool {
-        let ReadRequest { body, resp3, selection, covers, since, ticket, .. } = asked;
-        let (at, index) = (ReadAt { clock: cx.clock(), resp3, selection }, cx.log.state_index());
-        let (Some(keyspace), Some(since), Some((Some(wanted), args))) =
-            (cx.log.keyspace(), since, parse_read(body, covers, cx.turn.spans))
-        else {
+        let ReadRequest { resp3, selection, ticket, .. } = asked;
+        let at = ReadAt { clock: cx.clock(), resp3, selection };
+        let Some((covered, passes)) = check(cx.log, &asked, at, cx.turn.spans) else {
             return refuse_read(ticket, RefusalReason::NoReplica, cx);
         };
-        let covered = slots_to_read(keyspace, &wanted, true);
-        if covered == wanted && shows_no_transaction_since(keyspace, index, args, at, since) {
+        if passes {
             return self.execute_read(asked, at.clock, migration, cx);
         }
         cx.turn.scratch.clear();
         coverage::put(cx.turn.scratch, &covered);
         cx.turn.scratch.extend_from_slice(b"$-1\r\n");
-        cx.reply(ticket, index);
+        cx.reply(ticket, cx.log.state_index());
         true
     }
 }

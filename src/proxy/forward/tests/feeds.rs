@@ -7,10 +7,15 @@ use crate::topology::{Epoch, Level, SlotRange};
 const REMOVED: ShardId = ShardId(1);
 
 fn subscribed() -> (World, ClientId) {
+    subscribed_after("PING")
+}
+
+fn subscribed_after(setup: &str) -> (World, ClientId) {
     let mut w = World::new();
     w.change_catalog(|catalog| catalog.level = Level::NEWEST);
     w.tick(1);
     let c = w.client();
+    w.send_together(c, setup);
     w.send(c, &["SUBSCRIBE", "news"]);
     (0..3).for_each(|node| w.feed(node, |out| FromHub::Synced { number: 1 }.frame(out)));
     w.turn();
@@ -72,8 +77,7 @@ fn a_complete_feed_is_no_gap_even_if_the_catalog_overtakes_its_end() {
 #[test]
 fn a_message_is_confirmed_once_the_replies_before_it_are_known_or_late() {
     use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY};
-    let (mut w, c) = subscribed();
-    w.send(c, &["HELLO", "3"]);
+    let (mut w, c) = subscribed_after("HELLO 3");
     let publish = |w: &mut World, index| {
         let (position, mut notices) = (FeedPosition { index, part: 1 }, Vec::new());
         Notice::Publisher { session: SessionId(9), lane: 0, sequence: index }.append(&mut notices);

@@ -260,7 +260,11 @@ impl Cluster {
             let one = match words[0].as_str() {
                 "MSET" => "+OK\r\n".to_owned(),
                 "MSETNX" => ":1\r\n".to_owned(),
-                "GET" | "MGET" => reply_to_read(self.newest(shard), words),
+                // A coordinator also sees the keys of the other shard.
+                "GET" | "MGET" => {
+                    let values = [1 - shard, shard].into_iter().flat_map(|shard| self.newest(shard).values.clone());
+                    reply_to_read(&State { values: values.collect(), ..State::default() }, words)
+                }
                 _ => format!(":{}\r\n", self.newest(shard).values[&keys[0]].len()),
             };
             self.records.insert((identity.id.session.0, *sequence), one.clone());
