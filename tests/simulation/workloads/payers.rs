@@ -67,7 +67,9 @@ impl Payers {
         if is_stopped {
             return;
         }
-        let pause_us = if world.random.per_mille(300) { world.random.within(500, 8_000) } else { 150_000 };
+        // A payer that could never get its reply would resend one payment for ever, and crowd out the other clients of its slots.
+        let patience_us = 150_000 + 6 * world.distance.round_trip_us;
+        let pause_us = if world.random.per_mille(300) { world.random.within(500, 8_000) } else { patience_us };
         world.schedule(pause_us, Due::Client { client });
         let proxy = world.random.below(world.proxies.len());
         if world.proxies[proxy].running.is_some() {
