@@ -73,8 +73,8 @@ const HEALED_WITHIN_ROUND_TRIPS: u64 = 50;
 const AGREE_WITHIN_US: u64 = 30_000_000;
 /// The seeds of an exhaustive run. The last six keep data on disk.
 const SEEDS: u64 = 106;
-/// The seeds that `cargo test` runs.
-const SAMPLED_SEEDS: [Range<u64>; 2] = [0..40, 100..SEEDS];
+/// The seeds that `cargo test` runs. The single ones are caches, because only some of those evict anything.
+const SAMPLED_SEEDS: [Range<u64>; 7] = [0..41, 44..45, 48..49, 52..53, 56..57, 60..61, 100..SEEDS];
 /// A long run reports progress after this many seeds.
 const PROGRESS_SEEDS: usize = 500;
 

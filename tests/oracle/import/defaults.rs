@@ -47,12 +47,15 @@ fn other_clients_cannot_write_to_a_held_database_and_keep_their_keys_outside_the
     assert!(ours.ask_words(&["EVAL", script, "2", "db0", "db1"]).contains("an import holds"));
     let exec = ["MULTI", "SET db0 1", "SET db1 2", "EXEC"].map(|line| ours.ask(line));
     assert!(exec[3].contains("an import holds"), "{exec:?}");
+    let exec = ["MULTI", "FLUSHDB", "EXEC"].map(|line| ours.ask(line));
+    assert!(exec[2].contains("an import holds"), "{exec:?}");
     assert_eq!(["DBSIZE", "SELECT 1", "SET k v", "SELECT 0"].map(|line| ours.ask(line)), [":1", "+OK", "+OK", "+OK"]);
 
     assert_eq!(["CLIENT IMPORT-SOURCE ON", "MSETNX db0 1 db1 2"].map(|line| ours.ask(line)), ["+OK", ":1"]);
     say(&mut theirs, "FLUSHDB; SET rate:2 2");
     await_answer(&mut cluster.connect(), "GET rate:2", "2", &importer);
     assert_eq!(["EXISTS rate:1", "EXISTS db0 db1"].map(|line| ours.ask(line)), [":0", ":2"]);
+    assert_eq!(["FLUSHDB", "DBSIZE"].map(|line| ours.ask(line)), ["+OK", ":0"]);
     cluster.end();
 }
 

@@ -17,6 +17,9 @@ use crate::protocol::resp::reply_scan::{elements, integer, is_error, is_null};
 use crate::protocol::resp::request::request_of;
 use crate::topology::{Database, ShardId, Slot};
 
+/// Follows the slots of a flush that an importer has sent.
+const BY_IMPORTER: u8 = 1;
+
 impl TxnCall<'_> {
     pub(super) fn over_all_keys(&mut self, owner: &dyn Fn(Slot) -> ShardId) -> Result<PendingReply, Halt> {
         self.parts.cover_all(owner);
@@ -76,7 +79,8 @@ impl TxnCall<'_> {
         }
         // Each part prepares the flush, so that the request is charged for it.
         let each = (0..self.parts.all.len()).map(|part| {
-            let slots = self.parts.all[part].slot_runs();
+            let mut slots = self.parts.all[part].slot_runs().to_vec();
+            slots.extend(self.selection.is_import.then_some(BY_IMPORTER));
             self.parts.ask(part, Purpose::Both, Operation::Flush { database, slots: &slots })
         });
         Ok(PendingReply::Done(each.collect::<Result<_, _>>()?))
@@ -84,6 +88,12 @@ impl TxnCall<'_> {
 }
 
 impl Apply<'_> {
+    /// Whether an operation is a flush that an import's hold refuses.
+    pub(super) fn is_held_flush(&self, operation: Operation<'_>) -> bool {
+        let Operation::Flush { database, slots } = operation else { return false };
+        coverage::split(slots).is_ok_and(|(_, rest)| rest != [BY_IMPORTER]) && self.is_flush_held(database)
+    }
+
     /// Executes [`Operation::Flush`]. The shard's other slots belong to other parts, whose write sets may have been applied already.
     pub(super) fn flush_slots(&mut self, database: Option<Database>, slots: &[u8]) {
         let Ok((mut slots, _)) = coverage::split(slots) else { return };

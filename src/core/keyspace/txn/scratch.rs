@@ -123,6 +123,9 @@ impl Apply<'_> {
         spans: &mut Vec<Span>,
         answers: &mut Vec<u8>,
     ) -> Result<u32, OperationAnswer<'static>> {
+        if self.is_held_flush(operation) {
+            return Err(OperationAnswer::Exceeds { limit: Excess::ImportHold });
+        }
         let (mut prepared, start) = (Ok(()), answers.len());
         let args = match operation.request() {
             Some(request) if parse_array(request, spans).is_ok() => Some(Args::new(request, spans)),

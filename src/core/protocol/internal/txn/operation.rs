@@ -35,7 +35,7 @@ wire_enum! {
         Survey { selection: Selection, resp3: bool, seed: u64, request: &'a [u8] } = 16,
         /// Lists a page of keys for a `SCAN` request. If `is_alone`, it stops at the first slot of another lock instead of skipping it.
         Scan { database: Database, is_alone: bool, request: &'a [u8] } = 17,
-        /// Empties one database, or all, in these [slots](crate::protocol::internal::coverage).
+        /// Empties one database, or all, in these [slots](crate::protocol::internal::coverage). A byte after them marks an importer's flush.
         Flush { database: Option<Database>, slots: &'a [u8] } = 18,
     }
 }
