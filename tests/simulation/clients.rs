@@ -247,6 +247,8 @@ impl Clients {
         let patience = action.waits_ms() * 1000 + world.deadline_us + GRACE_US;
         world.schedule(patience, Due::Patience { operation: id });
         let waits = action.waits_ms() > 0;
+        // An atomic read has two tries before it goes to a coordinator, and each has a deadline of its own.
+        let is_checked = matches!(action, Action::GetAll) && connection.level == Level::Strong && keys.len() > 1;
         self.operations.push(Operation {
             session: connection.session,
             keys,
@@ -255,7 +257,7 @@ impl Clients {
             start_us: world.now_us,
             end_us: NEVER,
             outcome: None,
-            turns: if is_apart { 2 } else { is_script.into() },
+            turns: if is_apart || is_checked { 2 } else { is_script.into() },
             behind,
             proxy: connection.proxy,
         });
