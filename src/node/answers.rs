@@ -24,7 +24,14 @@ pub struct Ticket {
     pub shard: ShardId,
 }
 
+/// Identifies one client on one connection, in all its generations.
+pub type Client = (u32, u32, u64);
+
 impl Ticket {
+    pub const fn sender(&self) -> Client {
+        (self.connection, self.connection_generation, self.client)
+    }
+
     /// The `connection` value for clients of the node's own RESP port.
     pub const OWN_PORT: u32 = u32::MAX;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::answers::Ticket;
+use super::super::answers::{Client, Ticket};
 use crate::keyspace::{Keyspace, Read, ReadAt, contained};
 use crate::net::Moment;
 use crate::protocol::internal::frame::RequestHead;
@@ -27,8 +27,6 @@ const WATCHED_MAX: usize = 1024;
 
 /// A read, and the database that it is for.
 type Query = (Database, Arc<[u8]>);
-/// Identifies one client on one connection.
-type Client = (u32, u32, u64);
 
 #[derive(Debug)]
 struct Audience {
@@ -50,7 +48,7 @@ pub struct Listeners {
 }
 
 const fn place_of(ticket: &Ticket) -> (Client, u64) {
-    ((ticket.connection, ticket.connection_generation, ticket.client), ticket.id)
+    (ticket.sender(), ticket.id)
 }
 
 impl Listeners {

@@ -9,22 +9,15 @@ use std::time::Duration;
 
 use super::{TxnAction, TxnActions};
 use crate::net::Moment;
-use crate::node::answers::Ticket;
+use crate::node::answers::{Client, Ticket};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::lull::LullRequest;
-
-/// Identifies one client on one connection.
-type Reader = (u32, u32, u64);
-
-const fn reader_of(ticket: &Ticket) -> Reader {
-    (ticket.connection, ticket.connection_generation, ticket.client)
-}
 
 #[derive(Debug)]
 struct Lull {
     began: Moment,
     until: Moment,
-    readers: BTreeSet<Reader>,
+    readers: BTreeSet<Client>,
     /// The requests that wait for running work, and until when.
     draining: Vec<(Ticket, Moment)>,
 }
@@ -54,7 +47,7 @@ impl Lulls {
         match request {
             LullRequest::Begin(length) => match &mut self.current {
                 Some(lull) if lull.until.since(now) >= length / 2 && !lull.readers.is_empty() => {
-                    lull.readers.insert(reader_of(&ticket));
+                    lull.readers.insert(ticket.sender());
                     answer(ticket, lull.until.since(now), actions);
                 }
                 _ => self.waiting.push((ticket, length)),
@@ -62,13 +55,13 @@ impl Lulls {
             LullRequest::Hold(length) => {
                 let lull = self.current.get_or_insert_with(|| Lull::new(now, length));
                 // A reader that has begun the lull here asks for the time that was left a round trip ago.
-                if lull.readers.insert(reader_of(&ticket)) {
+                if lull.readers.insert(ticket.sender()) {
                     lull.until = lull.until.max(now + length);
                 }
                 lull.draining.push((ticket, now + length / 2));
             }
             LullRequest::End => {
-                self.current.iter_mut().for_each(|lull| _ = lull.readers.remove(&reader_of(&ticket)));
+                self.current.iter_mut().for_each(|lull| _ = lull.readers.remove(&ticket.sender()));
                 answer(ticket, Duration::ZERO, actions);
             }
         }
@@ -91,7 +84,7 @@ impl Lulls {
         {
             let lull = self.current.insert(Lull::new(now, length));
             for (ticket, _) in self.waiting.drain(..) {
-                lull.readers.insert(reader_of(&ticket));
+                lull.readers.insert(ticket.sender());
                 answer(ticket, length, actions);
             }
         }

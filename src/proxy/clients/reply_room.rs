@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::core::{BackendState, Core};
-use super::request::{Answer, Request, RequestKey, State};
+use super::request::{Answer, Request, RequestKey};
 use crate::proxy::process::{Arrival, Mark, QueuePosition, ReplyKind, ReplyRoom};
 
 /// What can be done about a reply that does not fit.
@@ -29,7 +29,7 @@ impl<B: BackendState> Core<B> {
     }
 
     /// The client's request that this one is, or is a part of.
-    fn parent_of(&self, key: RequestKey) -> RequestKey {
+    pub fn parent_of(&self, key: RequestKey) -> RequestKey {
         if let Answer::Part(parent) = self.requests[key].answer { parent } else { key }
     }
 
@@ -81,8 +81,7 @@ impl<B: BackendState> Core<B> {
         for position in self.memory.replies().positions() {
             let key = RequestKey(position.key);
             let request = &self.requests[key];
-            let is_pending =
-                request.accepted_at == position.accepted_at && !matches!(request.state, State::Ready | State::Free);
+            let is_pending = request.accepted_at == position.accepted_at && request.is_pending();
             if is_pending && self.clients.get(request.client).is_some() {
                 // A search or an earlier checked read may wait behind it, so it needs a turn as if it were next.
                 let client = &self.clients[request.client];

@@ -173,7 +173,7 @@ impl RaftShards {
 
 fn holds_up_another(core: &Core, key: RequestKey) -> bool {
     let request = &core.requests[key];
-    let parent = if let Answer::Part(parent) = request.answer { parent } else { key };
+    let parent = core.parent_of(key);
     let is_push = |it: &Request| it.state == State::Ready && it.body().starts_with(b">");
     let mut behind = core.requests.chain_from(core.requests[parent].next.some());
     !core.clients[request.client].input().is_empty() || behind.any(|key| !is_push(&core.requests[key]))

@@ -229,6 +229,11 @@ impl<B: BackendState> Request<B> {
         self.large.as_deref().unwrap_or(&self.bytes)
     }
 
+    /// Whether its record is in use, and has no reply yet.
+    pub const fn is_pending(&self) -> bool {
+        !matches!(self.state, State::Free | State::Ready)
+    }
+
     /// The body of a command or an `EXEC`, tagged with its format.
     pub fn request_body(&self) -> RequestBody<'_> {
         if matches!(self.answer, Answer::Exec(_)) {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::net::Moment;
 use crate::protocol::command::CommandId;
-use crate::proxy::clients::{RequestKey, State};
-use crate::proxy::forward::{Core, Request};
+use crate::proxy::clients::RequestKey;
+use crate::proxy::forward::Core;
 use crate::proxy::leaders::Links;
 use crate::proxy::process::{ClientId, NodeIndex};
 
@@ -20,10 +20,6 @@ const REQUESTS_MAX: usize = 64;
 
 /// A node, and the record and the arrival of a request.
 type Obstacle = (NodeIndex, u32, Moment);
-
-const fn is_pending(request: &Request) -> bool {
-    !matches!(request.state, State::Free | State::Ready)
-}
 
 /// The requests that hold up confirmations, each with the last index of its node's relay feed that may be confirmed meanwhile.
 #[derive(Debug, Default)]
@@ -43,7 +39,7 @@ impl Confirmations {
                 && !matches!(core.requests[*key].command.id(), CommandId::Publish | CommandId::SPublish)
         };
         let earlier = core.requests.chain_from(client.oldest()).take(REQUESTS_MAX).take_while(may_wait);
-        if let Some(key) = earlier.filter(|key| is_pending(&core.requests[*key])).last() {
+        if let Some(key) = earlier.filter(|key| core.requests[*key].is_pending()).last() {
             let index = links[node].hub.position.index.saturating_sub(1);
             self.0.entry((node, key.0, core.requests[key].accepted_at)).or_insert(index);
         }
@@ -59,7 +55,7 @@ impl Confirmations {
         self.0.retain(|(_, key, accepted_at), _| {
             let request = &core.requests[RequestKey(*key)];
             request.accepted_at == *accepted_at
-                && is_pending(request)
+                && request.is_pending()
                 && core.env.now().since(*accepted_at) < REQUEST_AGE_MAX
         });
         for node in nodes {

@@ -12,7 +12,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::outage::{Outage, OutageErrors};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Acceptance, Answer, ClientProtocol, PortRole, Request, RequestKey, State};
+use crate::proxy::clients::{Acceptance, ClientProtocol, PortRole, Request, RequestKey, State};
 use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, OrderLimit, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::router::Router;
@@ -132,7 +132,7 @@ impl<B: Backend> Router<B> {
         let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
         let outage = Outage::of(error, is_script)?;
         let id = request.client;
-        let whole = if let Answer::Part(parent) = request.answer { &self.core.requests[parent] } else { request };
+        let whole = &self.core.requests[self.core.parent_of(key)];
         let ends_pipeline = !by_id(whole.command.id()).is_some_and(only_reads) && !is_last_of_pipeline(self, whole);
         let shard = only_shard_of(self, request);
         if let Some(batch) = &mut self.core.clients[id].order.batch {

@@ -89,7 +89,7 @@ pub(super) fn begin_read_only<B: Backend>(router: &mut Router<B>, exec: RequestK
         return false;
     }
     while let Some(body) = next_request(&mut rest, &mut spans) {
-        // Time stands still in a transaction.
+        // All commands of a transaction see one time, which separate reads would not.
         let is_read = |(spec, args): (&CommandSpec, _)| {
             is_checkable(request.selection, spec, args) && !spec.name.ends_with("ttl")
         };
