@@ -23,10 +23,11 @@ fn listeners_at_one_proxy_hear_what_happens_at_another() {
     first_cache.send("CLIENT TRACKING ON").gets("OK");
     subscribers(&mut writer, &there);
     events(&mut writer, &there);
-    caches(&mut writer, &there);
     redirects(&mut writer, &there);
     own_messages(&there);
     undeclared_keys(&mut writer, &there);
+    // It ends with a flush, which a participant reports again when it commits. That may be after the next step has begun.
+    caches(&mut writer, &there);
     drop(first_cache);
     limits(&mut writer, &there);
     Line::to(&cluster.nodes["n1"].address).send("SUBSCRIBE a").gets("ERR messages need a proxy");
