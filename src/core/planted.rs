@@ -73,6 +73,46 @@ bugs! {
     ForkedCommitUnmarked,
     /// A slot that arrives flags no read over all keys.
     ImportUnmarked,
+    /// A write passes a round's read lock.
+    ReadLocksIgnored,
+    /// Apply and reads ignore the locks of rounds.
+    LockedKeyUsed,
+    /// A leader stages keys that another round has locked.
+    LocksOverlap,
+    /// A slot with key locks can be frozen, locked or flushed.
+    StagedSlotFreezes,
+    /// A leader stages keys that a waiting request has claimed.
+    ClaimsIgnored,
+    /// A new leader does not know the parts of earlier ones.
+    PartsNotInherited,
+    /// A fenced round can still be staged.
+    StagePassesFence,
+    /// A fenced part runs at its proxy's verdict.
+    VerdictPassesFence,
+    /// A shard that does not know a round answers that it has fenced it, but logs nothing.
+    UnknownRoundUnfenced,
+    /// A part is dropped once any other shard has fenced its round.
+    VoidWithoutAll,
+    /// A proxy resends a round's items once any shard has refused the verdict.
+    VoidFromOneShard,
+    /// A shard does not keep the verdicts that it has run.
+    VerdictForgottenEarly,
+    /// A proxy calls a round settled although it has given up on one of its shards.
+    AbandonedRoundSettled,
+    /// A shard retires although it keeps verdicts.
+    RetiredWithVerdicts,
+    /// A chosen item is refused by an import's hold that began after its stage.
+    RunRefused,
+    /// A verdict chooses a request of which only some items are staged.
+    HalfCommandChosen,
+    /// A verdict chooses the requests behind one that is not staged.
+    VerdictSkipsItem,
+    /// A verdict chooses the items of a shard that has not answered.
+    UnheardItemChosen,
+    /// A request over several shards flags no read over all keys if it runs in a round.
+    SharesUnmarked,
+    /// A backup's cut drops the parts whose verdict is only in another shard's log.
+    CutSplitsRound,
     /// Documents are equal only if their pieces are.
     JsonEqualByPieces,
     /// Finding a name in a large object is charged by the runs that it scans.

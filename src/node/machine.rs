@@ -212,9 +212,10 @@ impl Machine {
         self.keyspace().map_or(0, |keyspace| keyspace.counted_bytes())
     }
 
-    /// The same, with the cached replies that count as data.
+    /// The same, with the cached replies that count as data, and the staged parts of rounds.
     pub fn bytes(&self) -> u64 {
-        self.counted_bytes() + self.reply_bytes()
+        let staged_bytes = self.keyspace().map_or(0, |keyspace| keyspace.ledger().rounds().part_bytes());
+        self.counted_bytes() + self.reply_bytes() + staged_bytes as u64
     }
 
     /// The same by price, which is also the estimate of a snapshot's size on disk.

@@ -69,6 +69,7 @@ pub use apply::exactly_once::record_slot;
 pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::queue_duties::QueueAttention;
 pub use apply::reach::Reach;
+pub use apply::rounds::{is_fenced, needs_review, review_part};
 pub use blocking::{Served, waiter_bytes_max};
 pub use call::changed_keys::ChangedKeys;
 pub use call::events::Recording;
@@ -116,7 +117,7 @@ pub use tier::{
 };
 pub use txn::{
     AttemptPart, AwaitedKeys, Execution, ExecutionStart, Experience, ForkedPrepare, ForkedRun, LockLedger, LockTimes,
-    Prepared, ScratchKeyspace, SlotLock,
+    OpenLock, Prepared, RoundLedger, ScratchKeyspace, SlotLock,
 };
 pub use value::ValueType;
 

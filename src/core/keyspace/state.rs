@@ -125,14 +125,15 @@ impl Keyspace {
         self.store.rise(level);
     }
 
-    /// Whether the slot is owned, unlocked, and was owned when the ownership counter was `seen` (judged at apply, R5).
+    /// Whether the slot is owned, unlocked, and was owned when the ownership counter was `seen` (judged at apply, R5). A round may still
+    /// have locked some of its keys, which [`Self::foreign_slot`] checks too.
     pub(super) fn admits(&self, slot: Slot, seen: u64) -> bool {
         self.has(slot) && !self.is_locked(slot) && !self.moves.is_gained_after(slot, seen)
     }
 
-    /// Whether `admits` holds for every slot.
+    /// Whether `admits` holds for every slot, and no key is locked.
     pub(super) fn admits_all(&self, seen: u64) -> bool {
-        seen >= self.ownership() && self.owned().len() == SLOT_COUNT && self.ledger.locks().is_empty()
+        seen >= self.ownership() && self.owned().len() == SLOT_COUNT && self.ledger.oldest_lock().is_none()
     }
 
     #[inline]

@@ -50,6 +50,8 @@ gates! {
         ORDERED_BY_DEFAULT_FROM,
         /// A read can ask whether its keys are unchanged since a log index, and a read over all keys can ask for a lull.
         CHECKED_READS_FROM,
+        /// Proxies send pipelines and commands over several shards in rounds.
+        ROUNDS_FROM,
     }
 }
 

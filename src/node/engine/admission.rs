@@ -3,12 +3,17 @@
 
 use crate::protocol::command::resolve;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
+use crate::protocol::internal::round::{RoundRequest, Stage};
 use crate::protocol::resp::request::{Args, Span, parse_array};
+use crate::protocol::wire::Wire;
 
 /// Whether a request is a read, or produces an entry that can be applied. `spans` is a scratch buffer.
 pub fn can_be_logged(kind: &RequestKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
     let kind = match kind {
         RequestKind::Read(_) | RequestKind::Listen | RequestKind::Lull => return true,
+        // A leader checks each item before it logs it.
+        RequestKind::Stage => return Stage::decoded(body).is_some(),
+        RequestKind::Round => return RoundRequest::decoded(body).is_some(),
         RequestKind::CrossShard(kind) => return kind.body(body).is_whole(spans),
         RequestKind::Write(kind) => kind,
     };

@@ -135,7 +135,7 @@ impl Migration {
         let Some(keyspace) = cx.log.keyspace() else {
             return cx.refuse(ticket, RefusalReason::Loading);
         };
-        if keyspace.ledger().closes(slot) {
+        if keyspace.ledger().has_any_lock_in(slot) {
             // The retry will wait for the lock at the leader.
             return cx.refuse(ticket, RefusalReason::Behind);
         }
@@ -410,7 +410,7 @@ pub fn partners(log: &AppliedLog) -> impl Iterator<Item = ShardId> {
     keyspace.flat_map(|k| k.exports().map(|export| export.to).chain(k.imports().map(|import| import.id.source)))
 }
 
-/// Whether the shard can be retired: it is closing, has no slots, migrations or commit decisions, and the catalog knows the new owner
+/// Whether the shard can be retired: it is closing, has no slots, migrations, commit decisions or verdicts, and the catalog knows the new owner
 /// of every slot that it gave away (docs/internals/consistency.md: closing shards, R14).
 pub fn may_retire(log: &AppliedLog, catalog: &Catalog) -> bool {
     let Some(keyspace) = log.led_keyspace() else { return false };
@@ -424,5 +424,6 @@ pub fn may_retire(log: &AppliedLog, catalog: &Catalog) -> bool {
         && keyspace.exports().next().is_none()
         && keyspace.imports().next().is_none()
         && !has_decisions
+        && (keyspace.ledger().rounds().verdicts().is_empty() || planted::is(Bug::RetiredWithVerdicts))
         && keyspace.past().all(|(slot, past)| past.gone.is_none_or(|(_, epoch)| is_known(slot, epoch)))
 }

@@ -273,6 +273,16 @@ impl Replica {
             RequestKind::CrossShard(kind) => txn::coordinate(&mut self.txn, request, *kind, context!(self, turn)),
             RequestKind::Listen => txn::listen(&mut self.txn.listeners, request, context!(self, turn)),
             RequestKind::Lull => txn::ask_lull(&mut self.txn, request, context!(self, turn)),
+            RequestKind::Stage | RequestKind::Round => {
+                let is_oversized = self.is_tiered() && self.tier.parking.take_oversized(&request.ticket).is_some();
+                txn::take_round_request(
+                    &mut self.txn,
+                    request,
+                    is_oversized,
+                    &mut self.migration,
+                    context!(self, turn),
+                );
+            }
             RequestKind::Read(kind) if kind.covers && self.leaves_search_to_leader(request.body, turn) => {
                 context!(self, turn).refuse(request.ticket, RefusalReason::Loading);
             }

@@ -19,8 +19,10 @@ use crate::protocol::command::resolve;
 use crate::protocol::errors::{self, SizeLimit};
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, WriteKind};
+use crate::protocol::internal::round::Stage;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, Span};
+use crate::protocol::wire::Wire;
 use crate::topology::LogIndex;
 
 /// A request with more cold keys fetches their heads first, to learn the size of their values.
@@ -102,7 +104,7 @@ impl Replica {
         let is_on_fork = self.log.backlog().is_on_fork();
         let Some(keyspace) = self.keyspace().filter(|it| is_on_fork && it.has_cold_keys()) else { return false };
         match head.kind {
-            RequestKind::Write(_) => self.log.is_leading(),
+            RequestKind::Write(_) | RequestKind::Stage => self.log.is_leading(),
             RequestKind::Read(ReadKind { covers: false, .. }) => {
                 let is_cold =
                     |(_, args)| contained(|| keyspace.disk().is_cold_read(args, head.selection)).unwrap_or(false);
@@ -121,7 +123,14 @@ impl Replica {
                 let entry = Entry::of_write(kind, body, keyspace.log_time(), 0, false, 0, head.selection);
                 return needs_by(|| keyspace.disk_mut().needs_ahead(&entry));
             }
-            RequestKind::Write(_) | RequestKind::CrossShard(_) | RequestKind::Lull => return Needs::default(),
+            RequestKind::Stage if leads && let Some(stage) = Stage::decoded(body) => {
+                return needs_by(|| keyspace.disk_mut().needs_of_items(stage.items));
+            }
+            RequestKind::Write(_)
+            | RequestKind::CrossShard(_)
+            | RequestKind::Lull
+            | RequestKind::Stage
+            | RequestKind::Round => return Needs::default(),
             RequestKind::Read(ReadKind { covers, .. }) => *covers,
             RequestKind::Listen => false,
         };
@@ -143,6 +152,10 @@ impl Replica {
                 ReplyWriter::new(turn.scratch, false).error(errors::WORKING_SET);
                 turn.answers.reply(request.ticket, self.log.state_index(), turn.scratch);
                 return false;
+            }
+            // Without the round, each of its items is judged on its own.
+            RequestKind::Stage if exceeds || needs.largest_bytes >= verdict.working_set_bytes => {
+                self.tier.parking.note_oversized(request.ticket, SizeLimit::Request, request.deadline);
             }
             RequestKind::Write(kind) => {
                 let uses_full_value = !exceeds && needs.largest_bytes >= verdict.working_set_bytes;

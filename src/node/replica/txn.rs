@@ -7,23 +7,28 @@ use super::proposals::EntryWaiter;
 use super::writing::ceiling;
 use super::writing::scripts::with_subscribers;
 use super::writing::subscribers::count_subscribers;
-use super::{Context, Incoming, Replica, Turn, migration, timing};
+use super::{Context, Incoming, Migration, Replica, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::Room;
 use crate::node::parking::ParkedRequest;
-use crate::node::txn::{Listeners, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest};
+use crate::node::txn::{
+    Listeners, Openness, RoundArrival, StageArrival, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest,
+};
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::coverage;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::lull::LullRequest;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::{ReadKind, RequestKind, TxnKind, WriteKind};
+use crate::protocol::internal::round::{Item, Receipt, Stage};
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{NOTHING_CAME, TxnMessage};
 use crate::protocol::resp::request::{Args, Span};
 use crate::protocol::script::{CallHead, may_have_calls};
+use crate::protocol::wire::Wire;
 use crate::topology::{Catalog, ReplicaId, ShardId, Slot};
 
 /// A command over all keys skips locked slots. When it retries at most this many slots, it waits for their locks.
@@ -36,11 +41,10 @@ impl Replica {
     #[inline(never)]
     pub(super) fn passes_locks(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) -> bool {
         let &Incoming { head, body, ticket, .. } = request;
-        let (Some(keyspace), Some(slots)) = (self.log.keyspace(), slots_of(head, body, turn.spans)) else {
-            return true;
-        };
+        let accesses = accesses_of(head, body, self.txn.has_key_locks(), turn.spans);
+        let (Some(keyspace), Some(accesses)) = (self.log.keyspace(), accesses) else { return true };
         let held = || request.to_parked(turn.seed);
-        let admitted = self.txn.admit(keyspace, (ticket, !head.kind.is_write()), slots, held);
+        let admitted = self.txn.admit(keyspace, (ticket, !head.kind.is_write()), accesses, held);
         self.perform_txn_actions(None, turn);
         admitted.inspect_err(|reason| context!(self, turn).refuse(ticket, *reason)).unwrap_or(false)
     }
@@ -72,7 +76,7 @@ impl Replica {
 
     /// Handles the timers of transactions and listeners.
     pub(super) fn tick_cross_shard(&mut self, catalog: &Catalog, turn: &mut Turn<'_>) {
-        if self.txn.is_busy() {
+        if self.log.keyspace().is_some_and(|keyspace| self.txn.needs_tick(keyspace, turn.now)) {
             self.with_cross_shard(catalog, turn, |txn, context| txn.tick(context));
         }
         if self.txn.listeners.count() > 0 {
@@ -116,9 +120,10 @@ impl Replica {
             keyspace,
             catalog,
             subscribers: &|is_sharded, channel| count_subscribers(turn.answers, is_sharded, channel),
+            is_awaited: &|ticket| turn.answers.is_awaited(ticket, turn.now),
             now: turn.now,
+            clock: self.log.clock_at(turn.now, turn.wall),
             round_trip: self.reads.round_trip(),
-            date_ms: self.log.clock_at(turn.now, turn.wall).get().saturating_add_signed(keyspace.wall_distance_ms()),
             shortage: self.admission.shortage_of_prepares(),
             room_bytes: memory.room_bytes(),
             slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
@@ -282,6 +287,30 @@ pub fn ask_lull(txn: &mut TwoPhaseCommit, request: &Incoming<'_>, cx: &mut Conte
     }
 }
 
+/// Takes a worker's request about a round. `is_oversized` says that the values of a stage do not fit the limits of a tiered shard.
+pub fn take_round_request(
+    txn: &mut TwoPhaseCommit,
+    request: &Incoming<'_>,
+    is_oversized: bool,
+    migration: &mut Migration,
+    cx: &mut Context<'_, '_>,
+) {
+    let &Incoming { head, body, ticket, deadline, permit } = request;
+    if !cx.log.accepts_proposals() {
+        return cx.refuse(ticket, RefusalReason::NotLeader);
+    }
+    let stage = Stage::decoded(body).filter(|_| head.kind == RequestKind::Stage).map(|stage| {
+        let is_throttled = |item: Item<'_>| !migration.admits(item.slot, item.request.len(), cx.turn.now);
+        let openness = match is_oversized {
+            true => Openness::Nothing(Receipt::Unfit),
+            false if Item::all_in(stage.items).any(is_throttled) => Openness::Nothing(Receipt::Later),
+            false => Openness::All,
+        };
+        StageArrival { openness, seed: cx.turn.seed, permit: permit.transfer() }
+    });
+    txn.take_round_request(RoundArrival { ticket, deadline, body: body.to_vec(), stage });
+}
+
 fn log_step(step: &[u8], waiting: Option<(Ticket, Moment)>, cx: &mut Context<'_, '_>) {
     let time = cx.clock();
     timing::log_offset(time, cx);
@@ -289,19 +318,29 @@ fn log_step(step: &[u8], waiting: Option<(Ticket, Moment)>, cx: &mut Context<'_,
     cx.proposals.add(&Entry::CrossShard { time, step }, step.len(), cx.log.entry_level(), waiting);
 }
 
-/// The slots whose locks a request must wait for. `None` for kinds of request that never wait.
-fn slots_of(head: &RequestHead, body: &[u8], spans: &mut Vec<Span>) -> Option<Vec<Slot>> {
-    let mut slots = Vec::from_iter(head.slot);
-    match &head.kind {
-        // It waits in the read path, on followers too.
+/// The accesses by which a request may have to wait for locks. `None` for kinds of request that never wait.
+fn accesses_of(head: &RequestHead, body: &[u8], has_key_locks: bool, spans: &mut Vec<Span>) -> Option<Vec<KeyLock>> {
+    let (mut accesses, writes) = (Vec::from_iter(head.slot.map(KeyLock::of_no_key)), head.kind.is_write());
+    let body = match &head.kind {
+        // It waits in the read path, on followers too. So do the other reads over all keys, but only for rounds.
         RequestKind::Read(ReadKind { covers: true, is_checked: true, .. }) => return None,
         RequestKind::Read(ReadKind { covers: true, .. }) | RequestKind::Write(WriteKind::Cover(_)) => {
-            let wanted = coverage::split(body).ok().filter(|(wanted, _)| wanted.len() <= AWAITED_SLOTS_MAX);
-            wanted.into_iter().for_each(|(wanted, _)| slots.extend(wanted.slots()));
+            // A stream of rounds could keep any number of slots from a write.
+            let waits = |count| count <= AWAITED_SLOTS_MAX || writes && has_key_locks;
+            let access = |slot| if writes { KeyLock::of_slot(slot, true) } else { KeyLock::of_no_key(slot) };
+            if let Some((wanted, _)) = coverage::split(body).ok().filter(|(wanted, _)| waits(wanted.len())) {
+                accesses.extend(wanted.slots().map(access));
+            }
+            return Some(accesses);
         }
-        RequestKind::Read(_) => RequestBody::Command(body).put_slots(head.selection, spans, &mut slots),
-        RequestKind::Write(kind) => kind.body(body).put_slots(head.selection, spans, &mut slots),
-        RequestKind::CrossShard(_) | RequestKind::Listen | RequestKind::Lull => return None,
-    }
-    Some(slots)
+        RequestKind::Read(_) => RequestBody::Command(body),
+        RequestKind::Write(kind) => kind.body(body),
+        RequestKind::CrossShard(_)
+        | RequestKind::Listen
+        | RequestKind::Lull
+        | RequestKind::Stage
+        | RequestKind::Round => return None,
+    };
+    body.put_accesses(head.selection, writes, spans, &mut accesses);
+    Some(accesses)
 }

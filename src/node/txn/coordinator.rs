@@ -214,7 +214,7 @@ impl Coordinator {
             }
             let start = &mut member.start;
             // Rate limiters use the time as a unique member, so each script gets its own microsecond.
-            start.date_us = self.date_us.max(context.date_ms * 1000);
+            start.date_us = self.date_us.max(context.date_ms() * 1000);
             self.date_us = start.date_us + calls_max(&start.body) as u64;
         }
         self.last_attempt += 1;

@@ -1,18 +1,20 @@
-//! Client requests that wait for a locked slot.
+//! Client requests that wait for a locked slot or key.
 //!
 //! A client's [queue](crate::node::parking) is listed under the slot that blocks its first request. It is checked again only when that
-//! slot opens or its timer fires, so waiting costs no CPU.
+//! slot or one of its keys opens, or its timer fires, so waiting costs no CPU.
 //!
 //! Invariant: every queue is either listed or in `woken`, and no queue is empty.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::rounds::Obstacles;
 use super::{PATIENCE, TxnAction, TxnActions};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason};
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::key_locks::KeyLock;
 use crate::topology::Slot;
 
 /// Why a client's requests are parked: the first one needs a locked slot. `None` until that slot has been determined.
@@ -20,8 +22,8 @@ use crate::topology::Slot;
 struct LockedSlot(Option<SlotWait>);
 
 impl Reason for LockedSlot {
-    /// The slots that the request accesses.
-    type Attachment = Vec<Slot>;
+    /// What the request accesses.
+    type Attachment = Vec<KeyLock>;
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,29 +70,29 @@ impl HeldRequests {
     }
 
     /// Returns `false` if the client's queue is full.
-    pub fn hold(&mut self, request: ParkedRequest, slots: Vec<Slot>) -> bool {
+    pub fn hold(&mut self, request: ParkedRequest, accesses: Vec<KeyLock>) -> bool {
         let client = ClientKey::of(&request.ticket);
-        let position = self.parked.park(request, slots, || LockedSlot(None));
+        let position = self.parked.park(request, accesses, || LockedSlot(None));
         if position == Some(0) {
             self.woken.insert(client);
         }
         position.is_some()
     }
 
-    /// Called when a slot is no longer blocked.
+    /// Called when a slot, or one of its keys, is no longer blocked.
     pub fn note_open(&mut self, slot: Slot) {
         let listed = self.by_slot.range((slot, ClientKey::MIN)..=(slot, ClientKey::MAX));
         self.woken.extend(listed.map(|(_, client)| *client));
     }
 
-    /// Resumes each woken client up to its first request that must wait. `closed` has the blocked slots, and when each should be released.
-    pub fn resume(&mut self, closed: &BTreeMap<Slot, Moment>, now: Moment, actions: &mut TxnActions) {
+    /// Resumes each woken client up to its first request that must wait.
+    pub fn resume(&mut self, obstacles: Obstacles<'_>, now: Moment, actions: &mut TxnActions) {
         self.woken.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, client)| *client));
         while let Some(client) = self.woken.pop_first() {
             let Some(mut queue) = self.remove(client) else { continue };
             let mut resumed = Vec::new();
-            while let Some((request, slots)) = queue.first() {
-                if let Some(wait) = slot_wait(request, slots, closed, now) {
+            while let Some((request, accesses)) = queue.first() {
+                if let Some(wait) = slot_wait(request, accesses, obstacles, now) {
                     self.insert(client, queue, wait);
                     break;
                 }
@@ -139,17 +141,12 @@ impl HeldRequests {
 
 fn claimed_slots(queue: &ClientQueue<LockedSlot>) -> impl Iterator<Item = Slot> {
     let first = queue.first().filter(|_| queue.reason.0.is_some_and(|wait| wait.claims));
-    first.into_iter().flat_map(|(_, slots)| slots.iter().copied())
+    first.into_iter().flat_map(|(_, accesses)| accesses.iter().map(|access| access.slot()))
 }
 
 /// What a request waits for: its slot that has been blocked longest. `None` if it can proceed, or is past its deadline.
-fn slot_wait(
-    request: &ParkedRequest,
-    slots: &[Slot],
-    closed: &BTreeMap<Slot, Moment>,
-    now: Moment,
-) -> Option<SlotWait> {
-    let blocked = slots.iter().filter_map(|slot| Some((*closed.get(slot)?, *slot)));
+fn slot_wait(request: &ParkedRequest, accesses: &[KeyLock], obstacles: Obstacles<'_>, now: Moment) -> Option<SlotWait> {
+    let blocked = accesses.iter().filter_map(|access| Some((obstacles.due(*access, now)?, access.slot())));
     let (due, slot) = blocked.min().filter(|_| now < request.deadline)?;
     // A request that waits for a stuck lock claims no slots, so that the stall does not spread.
     let claims = now < due + PATIENCE;

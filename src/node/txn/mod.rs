@@ -11,7 +11,8 @@
 //!   logs Forget                <- Finished --
 //! ```
 //!
-//! Requests that wait for the same slots take these steps together, as a group (`queue`).
+//! Requests that wait for the same slots take these steps together, as a group (`queue`). Commands that need no prepare step go in
+//! `rounds` instead, which a proxy leads.
 //!
 //! [`TwoPhaseCommit`] does no I/O: it takes the shard's [`Keyspace`], messages and the time, and returns [`TxnAction`]s. Everything that
 //! determines an outcome is replicated (`keyspace/txn/`). The state in this module is lost on a leader change: proxies then retry with the
@@ -31,6 +32,7 @@ mod lull;
 mod participant;
 mod pause;
 mod queue;
+mod rounds;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -42,25 +44,29 @@ use std::time::Duration;
 pub use attempt::TxnRequest;
 pub use fork::TxnFork;
 pub use listeners::Listeners;
+pub use rounds::{Openness, RoundArrival, StageArrival};
 
 use self::coordinator::Coordinator;
 use self::fork::ForkedStep;
 use self::lull::Lulls;
 use self::participant::Participant;
 use self::pause::LeaderPause;
+use self::rounds::{Leader, Rounds};
 use super::answers::Ticket;
 use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
 use crate::node::limits::memory::Memory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
+use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::RefusalReason;
+use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::lull::LullRequest;
 use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep, UnaddressedMessage};
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
-use crate::topology::{Catalog, Level, LogIndex, ReplicaId, ShardId, Slot, Term};
+use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Slot, Term};
 
 /// The base interval for resending an unanswered message.
 const REPEAT: Duration = Duration::from_millis(50);
@@ -92,12 +98,14 @@ pub struct TxnContext<'a> {
     pub catalog: &'a Catalog,
     /// Counts the subscribers of a channel, which may be a sharded one.
     pub subscribers: &'a dyn Fn(bool, &[u8]) -> u32,
+    /// Whether the sender of a request is still connected, and shows signs of life.
+    pub is_awaited: &'a dyn Fn(Ticket) -> bool,
     /// The monotonic clock.
     pub now: Moment,
+    /// The log time of the entries that are proposed now.
+    pub clock: LogTime,
     /// The allowance for one round trip to another node.
     pub round_trip: Duration,
-    /// The wall-clock time, as derived from log time.
-    pub date_ms: u64,
     /// The resource shortage that rejects writes that add data, if any.
     pub shortage: Option<Shortage>,
     /// The node's free memory.
@@ -121,6 +129,11 @@ pub struct TxnContext<'a> {
 }
 
 impl TxnContext<'_> {
+    /// The wall-clock time, as derived from log time.
+    fn date_ms(&self) -> u64 {
+        self.keyspace.date_ms(self.clock)
+    }
+
     /// When to resend a message that is sent now. Its response takes one commit and one round trip.
     fn repeat_at(&self) -> Moment {
         self.now + REPEAT + self.round_trip * 2
@@ -168,7 +181,7 @@ pub enum TxnAction {
     Send(ShardId, Addressee, UnaddressedMessage),
     /// Answer this retry with its cached reply.
     Repeat(Ticket, Vec<u8>),
-    /// Answer this request about a lull.
+    /// Answer this request about a lull or a round.
     Reply(Ticket, Vec<u8>),
     /// Refuse this request.
     Refuse(Ticket, RefusalReason),
@@ -241,6 +254,7 @@ enum Phase {
 #[derive(Debug)]
 enum Effect {
     Locked(u64),
+    Staged(u64),
     Decided(u64),
     Finished(u64),
     Forked(TxnFork),
@@ -252,6 +266,7 @@ pub struct TwoPhaseCommit {
     phase: Phase,
     coordinator: Coordinator,
     participant: Participant,
+    rounds: Rounds,
     effects: Vec<Effect>,
     /// The last known leader of each other shard.
     leaders: BTreeMap<ShardId, ReplicaId>,
@@ -282,6 +297,7 @@ impl TwoPhaseCommit {
         self.guards
             || !self.effects.is_empty()
             || self.coordinator.has_arrivals()
+            || self.rounds.has_arrivals()
             || self.lulls.is_busy()
             || matches!(self.phase, Phase::Settling { .. })
     }
@@ -293,7 +309,21 @@ impl TwoPhaseCommit {
 
     /// Whether anything is in progress that needs ticks.
     pub fn is_busy(&self) -> bool {
-        self.guards || self.coordinator.is_busy() || self.stands_still() || self.lulls.is_busy()
+        self.guards
+            || self.coordinator.is_busy()
+            || self.stands_still()
+            || self.lulls.is_busy()
+            || self.rounds.is_busy()
+    }
+
+    /// Whether [`Self::tick`] has something to do.
+    pub fn needs_tick(&self, keyspace: &Keyspace, now: Moment) -> bool {
+        self.is_busy() || self.phase == Phase::Leading && self.rounds.is_sweep_due(keyspace, now)
+    }
+
+    /// The locks of a shard by the shard that they wait for, with their age. Only a leader knows those of rounds.
+    pub fn lock_reports(&self, keyspace: &Keyspace, clock: LogTime, now: Moment) -> Vec<LockReport> {
+        [keyspace.ledger().report(clock), self.rounds.reports(keyspace, now)].concat()
     }
 
     pub const fn counts(&self) -> TxnCounts {
@@ -338,6 +368,7 @@ impl TwoPhaseCommit {
     pub fn reset(&mut self, until: Option<LogIndex>, may_have_locks: bool) {
         self.coordinator.reset(&mut self.actions);
         std::mem::take(&mut self.participant).waiting.held.refuse_all(&mut self.actions);
+        self.rounds.reset(&mut self.actions);
         self.phase = until.map_or(Phase::Following, |until| Phase::Settling { until });
         self.effects.clear();
         self.pause = None;
@@ -373,7 +404,9 @@ impl TwoPhaseCommit {
                 Effect::Decided(attempt)
             }
             Some(TxnStep::Finish { lock, .. }) => Effect::Finished(lock),
-            Some(TxnStep::Forget { .. }) | None => return,
+            Some(TxnStep::Stage { lock, .. }) => Effect::Staged(lock),
+            Some(TxnStep::Run { .. }) => return self.end_pause_at_commit(),
+            Some(TxnStep::Forget { .. } | TxnStep::Fence { .. } | TxnStep::ForgetVerdict { .. }) | None => return,
         };
         self.effects.push(effect);
     }
@@ -392,6 +425,11 @@ impl TwoPhaseCommit {
         self.coordinator.arrive(request);
     }
 
+    /// Queues a worker's request about a round.
+    pub fn take_round_request(&mut self, arrival: RoundArrival) {
+        self.rounds.arrive(arrival);
+    }
+
     /// Takes a request about a lull. [`Self::work`] answers it, now or later.
     pub fn ask_lull(&mut self, request: LullRequest, ticket: Ticket, now: Moment) {
         self.lulls.ask(request, ticket, now, &mut self.actions);
@@ -402,7 +440,7 @@ impl TwoPhaseCommit {
         self.participant.check_invariants();
     }
 
-    /// Whether a request for these slots can proceed now. If not, `held` builds the request that is queued behind the lock.
+    /// Whether a request with these accesses can proceed now. If not, `held` builds the request that is queued behind the lock.
     ///
     /// # Errors
     /// The request can neither proceed nor be queued.
@@ -410,13 +448,18 @@ impl TwoPhaseCommit {
         &mut self,
         keyspace: &Keyspace,
         (ticket, is_read): (Ticket, bool),
-        slots: Vec<Slot>,
+        accesses: Vec<KeyLock>,
         held: impl FnOnce() -> ParkedRequest,
     ) -> Result<bool, RefusalReason> {
         if self.phase != Phase::Leading {
             return Err(RefusalReason::Busy);
         }
-        self.participant.admit(keyspace, (ticket, is_read), slots, held, &mut self.actions)
+        self.participant.admit(keyspace, (ticket, is_read), accesses, held, &mut self.actions)
+    }
+
+    /// Whether a round has locked any key, at the end of the log.
+    pub fn has_key_locks(&self) -> bool {
+        !self.participant.staged().is_empty()
     }
 
     /// Whether the `Freeze` of these slots may be proposed now. If not, it may come back as an action once their locks are released.
@@ -443,6 +486,9 @@ impl TwoPhaseCommit {
             return self.coordinator.note_delay(name, context);
         }
         self.coordinator.note_heard(message.from);
+        if self.with_rounds(context, |rounds, leader| rounds.hear(message, leader)) {
+            return self.review(context);
+        }
         match message.body {
             TxnBody::Lock { .. } | TxnBody::Try { .. } | TxnBody::Finish { .. } | TxnBody::Withdraw { .. } => {
                 self.participant.hear(message, context, &mut self.actions);
@@ -466,6 +512,7 @@ impl TwoPhaseCommit {
                 self.phase = Phase::Leading;
                 self.participant.inherit(context);
                 self.coordinator.inherit(context);
+                self.with_rounds(context, Rounds::inherit);
             }
             Phase::Following | Phase::Settling { .. } => return,
             Phase::Leading => {}
@@ -473,6 +520,10 @@ impl TwoPhaseCommit {
         self.take_effects(context);
         self.participant.end_freezes(applied);
         self.begin_arrivals(context);
+        if self.rounds.has_arrivals() {
+            let openness = self.openness();
+            self.with_rounds(context, |rounds, leader| rounds.take_arrivals(openness, leader));
+        }
         self.review(context);
     }
 
@@ -485,15 +536,22 @@ impl TwoPhaseCommit {
             }
             self.coordinator.tick(context, &mut self.participant, &mut self.actions);
             self.participant.tick(context, &mut self.actions);
+            self.with_rounds(context, Rounds::tick);
             self.review(context);
         }
     }
 
     /// Aborts all locks of a lost coordinator. Returns their slots, or `None` if this replica is not a ready leader.
     pub fn release(&mut self, coordinator: ShardId, context: &TxnContext<'_>) -> Option<Vec<Slot>> {
-        let slots = (self.phase == Phase::Leading).then(|| self.participant.release(coordinator, &mut self.actions))?;
+        let mut slots =
+            (self.phase == Phase::Leading).then(|| self.participant.release(coordinator, &mut self.actions))?;
+        slots.extend(self.with_rounds(context, |rounds, leader| rounds.release(coordinator, leader)));
         self.review(context);
         Some(slots)
+    }
+
+    fn with_rounds<R>(&mut self, context: &TxnContext<'_>, work: impl FnOnce(&mut Rounds, &mut Leader<'_>) -> R) -> R {
+        work(&mut self.rounds, &mut Leader { participant: &mut self.participant, actions: &mut self.actions, context })
     }
 
     fn begin_arrivals(&mut self, context: &TxnContext<'_>) {
@@ -503,7 +561,7 @@ impl TwoPhaseCommit {
             self.coordinator.begin_arrivals(context, &mut self.participant, &mut self.actions);
         }
         if self.lulls.is_busy() {
-            let is_drained = self.is_drained(context.keyspace, &[]);
+            let is_drained = self.is_drained(context.keyspace, &[]) && !self.rounds.has_shares();
             self.lulls.review(is_drained, context.now, &mut self.actions);
         }
     }
@@ -512,6 +570,7 @@ impl TwoPhaseCommit {
         for effect in std::mem::take(&mut self.effects) {
             match effect {
                 Effect::Locked(lock) => self.participant.locked(lock, context, &mut self.actions),
+                Effect::Staged(lock) => self.with_rounds(context, |rounds, leader| rounds.staged(lock, leader)),
                 Effect::Decided(attempt) => {
                     self.end_pause_at_commit();
                     self.coordinator.decided(attempt, context, &mut self.actions);
@@ -534,6 +593,6 @@ impl TwoPhaseCommit {
 
     fn review(&mut self, context: &TxnContext<'_>) {
         self.participant.review(context, &mut self.actions);
-        self.guards = self.participant.is_busy() || !context.keyspace.ledger().locks().is_empty();
+        self.guards = self.participant.is_busy() || context.keyspace.ledger().oldest_lock().is_some();
     }
 }

@@ -13,6 +13,7 @@ use super::super::answers::Ticket;
 use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::growth::PreparedGrowth;
+use super::rounds::{Obstacles, StagedLocks};
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{
     AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for,
@@ -23,6 +24,7 @@ use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
+use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::txn::{LockName, SlotList, TxnBody, TxnMessage, TxnStep};
 use crate::protocol::wire::Wire;
 use crate::topology::gates::EXPIRY_WARNINGS_FROM;
@@ -135,6 +137,7 @@ pub struct Participant {
     by_name: BTreeMap<LockName, u64>,
     /// The slots blocked by locks and `freezes`, and when each is expected to be released.
     closed: BTreeMap<Slot, Moment>,
+    staged: StagedLocks,
     /// Locks whose commit is in the log, and where to send the acknowledgement once it is applied.
     ending: BTreeMap<u64, (ShardId, Addressee)>,
     /// Slots whose `Freeze` is in the log but not applied, with the log's last index when it was proposed.
@@ -150,7 +153,7 @@ pub struct Participant {
 
 impl Participant {
     pub fn is_busy(&self) -> bool {
-        !self.closed.is_empty() || self.waiting.len() > 0
+        !self.closed.is_empty() || !self.staged.is_empty() || self.waiting.len() > 0
     }
 
     pub fn check_invariants(&self) {
@@ -171,9 +174,37 @@ impl Participant {
         !self.freezes.is_empty() || self.waiting.places().into_iter().any(waits)
     }
 
-    /// Whether these slots could be locked at once.
+    /// Whether no other transaction has locked or claimed any of these slots. Rounds do not count, because they never wait.
     pub fn is_free(&self, slots: &[Slot]) -> bool {
         !slots.iter().any(|slot| self.closed.contains_key(slot) || self.waiting.is_claimed(*slot))
+    }
+
+    /// Whether a round may lock keys of a slot.
+    #[inline]
+    pub fn is_open_to_stages(&self, slot: Slot) -> bool {
+        !self.closed.contains_key(&slot) && (!self.waiting.is_claimed(slot) || planted::is(Bug::ClaimsIgnored))
+    }
+
+    pub const fn staged(&self) -> &StagedLocks {
+        &self.staged
+    }
+
+    pub const fn next_lock(&mut self) -> u64 {
+        self.last_lock += 1;
+        self.last_lock
+    }
+
+    /// Adds the locks of a round's part, which should be released by `due`.
+    pub fn lock_keys(&mut self, number: u64, due: Moment, locks: Vec<KeyLock>) {
+        self.staged.add(number, due, locks);
+    }
+
+    pub fn unlock_keys(&mut self, number: u64) {
+        let locks = self.staged.remove(number);
+        if self.waiting.len() > 0 {
+            locks.into_iter().for_each(|lock| self.waiting.held.note_open(lock.slot()));
+            self.has_news = true;
+        }
     }
 
     /// Takes over the locks of earlier leaders. Their coordinators are asked at once.
@@ -195,7 +226,7 @@ impl Participant {
         &mut self,
         keyspace: &Keyspace,
         (ticket, is_read): (Ticket, bool),
-        slots: Vec<Slot>,
+        accesses: Vec<KeyLock>,
         held: impl FnOnce() -> ParkedRequest,
         actions: &mut TxnActions,
     ) -> Result<bool, RefusalReason> {
@@ -204,11 +235,16 @@ impl Participant {
             is_behind = false;
         }
         // A read must also wait for a lock whose release is logged but not applied yet.
-        let is_closed = |slot: &Slot| self.closed.contains_key(slot) || is_read && keyspace.ledger().closes(*slot);
-        if !is_behind && !slots.iter().any(is_closed) {
+        let ledger = keyspace.ledger();
+        let is_blocked = |access: &KeyLock| {
+            self.closed.contains_key(&access.slot())
+                || self.staged.blocks(*access)
+                || is_read && (ledger.closes(access.slot()) || ledger.rounds().blocks(*access))
+        };
+        if !is_behind && !accesses.iter().any(is_blocked) {
             return Ok(true);
         }
-        if self.waiting.is_full() || !self.waiting.held.hold(held(), slots) {
+        if self.waiting.is_full() || !self.waiting.held.hold(held(), accesses) {
             return Err(RefusalReason::Busy);
         }
         self.has_news |= !is_behind;
@@ -216,7 +252,7 @@ impl Participant {
     }
 
     pub fn admit_freeze(&mut self, step: &Step<'static>, slots: Vec<Slot>, now: Moment, round_trip: Duration) -> bool {
-        if slots.iter().any(|slot| self.closed.contains_key(slot)) {
+        if self.age_of(&slots, now).is_some() {
             let until = now + PATIENCE + (round_trip * FREEZE_ROUND_TRIPS).min(FREEZE_CLAIM_MAX);
             match self.waiting.claim_of_move(step) {
                 Some(claim) => claim.until = until,
@@ -295,12 +331,13 @@ impl Participant {
         }
         let (request, slots) =
             (LockRequest { name, asker, patience, operations: operations.into() }, Vec::from_iter(slots.iter()));
-        if self.is_free(&slots) {
+        let (is_free, age) = (self.is_free(&slots), self.age_of(&slots, context.now));
+        if is_free && age.is_none() {
             self.grant(request, slots, context, actions);
-        } else if patience.is_zero() || self.waiting.is_full() {
+        } else if patience.is_zero() && !awaits_only_rounds(is_free, age) || self.waiting.is_full() {
             actions.send(name.coordinator, to, TxnBody::Refused { name, moved: None });
         } else {
-            if self.age_of(&slots, context.now) < Some(PATIENCE) {
+            if age < Some(PATIENCE) {
                 self.waiting.claimed.extend(&slots);
             }
             self.waiting.add(Claim { by: Claimant::Attempt(request), slots, until });
@@ -342,7 +379,7 @@ impl Participant {
             let moved = foreign.and_then(|slot| keyspace.location(*slot));
             return actions.send(name.coordinator, asker, TxnBody::Refused { name, moved });
         }
-        debug_assert!(!slots.iter().any(|slot| self.closed.contains_key(slot)), "a slot has one lock at a time");
+        debug_assert!(self.age_of(&slots, context.now).is_none(), "a slot has one lock at a time");
         self.last_lock += 1;
         actions.log(TxnStep::Lock { lock: self.last_lock, name, slots: SlotList::new(&slots, &mut Vec::new()) }, None);
         let (due, first, ask_at) = (context.lock_due(), Some(request.operations), context.now + PATIENCE);
@@ -593,13 +630,18 @@ impl Participant {
             actions.0.push(TxnAction::Discard(std::mem::take(&mut self.spent)));
         }
         let (now, mut claimed) = (context.now, BTreeSet::new());
-        self.waiting.held.resume(&self.closed, now, actions);
+        self.waiting.held.resume(Obstacles { closed: &self.closed, staged: &self.staged }, now, actions);
         for place in self.waiting.places() {
             let claim = self.waiting.at(place);
             let age = self.age_of(&claim.slots, now);
             let is_claimed = |slot: &Slot| claimed.contains(slot) || self.waiting.held.claims(*slot);
-            let is_next = age.is_none() && !claim.slots.iter().any(is_claimed);
-            let is_impatient = matches!(&claim.by, Claimant::Attempt(request) if age >= Some(request.patience));
+            let is_free = !claim.slots.iter().any(|slot| is_claimed(slot) || self.closed.contains_key(slot));
+            let is_next = is_free && age.is_none();
+            let is_impatient = match &claim.by {
+                Claimant::Attempt(request) if request.patience.is_zero() => !awaits_only_rounds(is_free, age),
+                Claimant::Attempt(request) => age >= Some(request.patience),
+                Claimant::Move(_) => false,
+            };
             if now < claim.until && !is_next && !is_impatient {
                 claimed.extend(claim.slots.iter().copied().filter(|_| age < Some(PATIENCE)));
                 continue;
@@ -624,6 +666,14 @@ impl Participant {
 
     /// The longest time for which one of these slots has been blocked past its expected release. `None` if none is blocked.
     fn age_of(&self, slots: &[Slot], now: Moment) -> Option<Duration> {
-        slots.iter().filter_map(|slot| self.closed.get(slot)).map(|due| now.since(*due)).max()
+        let obstacles = Obstacles { closed: &self.closed, staged: &self.staged };
+        let due = |slot: &Slot| obstacles.due(KeyLock::of_slot(*slot, true), now);
+        slots.iter().filter_map(due).map(|due| now.since(due)).max()
     }
+}
+
+/// Whether only the key locks of rounds that are not overdue are in the way of a slot lock. Even an attempt without patience waits for
+/// those, or most first attempts would fail. That cannot deadlock, because no round waits for a lock.
+fn awaits_only_rounds(is_free: bool, age: Option<Duration>) -> bool {
+    is_free && age.is_some_and(|age| age < PATIENCE)
 }

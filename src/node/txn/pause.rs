@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use super::{Phase, TwoPhaseCommit};
+use super::{Openness, Phase, TwoPhaseCommit};
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
+use crate::protocol::internal::round::Receipt;
 use crate::protocol::reports::verification::MarkId;
 use crate::topology::ShardId;
 
@@ -48,7 +49,8 @@ impl TwoPhaseCommit {
         if pause.id != id || pause.is_over {
             return None;
         }
-        let is_drained = self.is_drained(keyspace, skipped);
+        // A part whose end is only logged is applied before the mark.
+        let is_drained = self.is_drained(keyspace, skipped) && !self.rounds.has_parts(skipped);
         self.pause = Some(LeaderPause { ignores_work: is_drained && !skipped.is_empty(), ..pause });
         Some(is_drained)
     }
@@ -76,6 +78,15 @@ impl TwoPhaseCommit {
     /// Whether a pause or a lull keeps new work from starting.
     pub fn stands_still(&self) -> bool {
         self.pause.is_some_and(|it| !it.is_over) || self.lulls.is_on()
+    }
+
+    /// Which items of rounds may be staged.
+    pub(super) fn openness(&self) -> Openness {
+        match self.pause {
+            Some(pause) if !pause.is_over => Openness::Nothing(Receipt::Later),
+            _ if self.lulls.is_on() => Openness::NoShares,
+            _ => Openness::All,
+        }
     }
 
     pub(super) fn end_pause_by(&mut self, now: Moment) {

@@ -21,7 +21,7 @@ pub fn note_refusal(attempt: &mut TxnAttempt, answer_bytes: usize, context: &Txn
     let traffic_bytes = attempt.traffic_bytes().saturating_add(answer_bytes);
     attempt.group.expected_bytes = attempt.group.expected_bytes.max(traffic_bytes);
     for member in &mut attempt.group.members {
-        let newest = Seniority { since_ms: context.date_ms, coordinator: context.shard, arrival: member.number };
+        let newest = Seniority { since_ms: context.date_ms(), coordinator: context.shard, arrival: member.number };
         member.turn = Some(Turn { seniority: member.turn.map_or(newest, |turn| turn.seniority), is_fresh: true });
     }
 }

@@ -8,7 +8,7 @@ use super::blocked::reply_of_failed_read_wait;
 use super::queue::RequestQueue;
 use super::read_order::{Intake, Logging};
 use super::request::{PendingKind, SplitParts};
-use super::{Core, RaftShards, Request, delay};
+use super::{Core, RaftShards, Request, delay, rounds};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
@@ -62,7 +62,9 @@ impl RaftShards {
 
     /// Handles a node's refusal: schedules a retry, or fails the request.
     pub fn receive_refusal(&mut self, core: &mut Core, node: NodeIndex, refusal: Refusal) {
-        let Some(key) = core.requests.find(refusal.id).filter(|k| is_in_flight_to(core, *k, node)) else { return };
+        let Some(key) = core.requests.find(refusal.id).filter(|k| is_in_flight_to(core, *k, node)) else {
+            return rounds::receive_refusal(self, core, node, &refusal);
+        };
         self.end_in_flight(core, key);
         core.env.stats().retries(refusal.reason).add(1);
         let request = &mut core.requests[key];
@@ -181,6 +183,7 @@ impl RaftShards {
         if was_silent {
             self.give_up_deadly_reads(core, node, sent);
         }
+        self.rounds.note_lost(node);
         self.recall_those(core, |f| f.backend.node == node, |f| f.backend.position <= sent);
         self.nodes.routing.node_mut(node).in_flight = 0;
         self.review_arriving_reply(core, node);

@@ -3,7 +3,7 @@
 //!
 //! A request arrives with its shard already chosen, and joins its client's queue for that shard (`queue`). It is sent (`sending`) to the
 //! node that `target` chooses, or waits. It is retried after a refusal (`dispatch`), and changes queues if its slot moves (`reroute`).
-//! `answer` prepares its reply for the frontend.
+//! `answer` prepares its reply for the frontend. The requests of `rounds` bypass the queues.
 //!
 //! Invariant: a write is retried under the same write ID (`write_ids`) until it is answered or its deadline passes, so its shard executes
 //! it only once.
@@ -25,6 +25,7 @@ mod reply_memory;
 mod request;
 mod reroute;
 mod resplit;
+pub mod rounds;
 mod sending;
 mod slow_followers;
 mod straying;
@@ -81,6 +82,7 @@ pub struct RaftShards {
     leaderless: outages::LeaderlessShards,
     write_ids: WriteIds,
     large_replies: LargeReplies,
+    rounds: rounds::Rounds,
     /// The last known leader node of each shard.
     leaders: Vec<Option<NodeIndex>>,
     /// Queues that wait for a node or for a backoff to end.
@@ -228,6 +230,7 @@ impl Backend for RaftShards {
             leaderless: outages::LeaderlessShards::default(),
             write_ids: WriteIds::new(),
             large_replies: LargeReplies::default(),
+            rounds: rounds::Rounds::default(),
             leaders: Vec::new(),
             retry_list: Vec::new(),
             wait_ends: blocked::WaitEnds::default(),
@@ -305,6 +308,10 @@ impl Backend for RaftShards {
         self.enqueue(core, key, false);
     }
 
+    fn join_round(&mut self, client: ClientRef) {
+        self.rounds.join(client);
+    }
+
     fn end_wait(&mut self, core: &mut Core, client: ClientId, how: CancelHow) {
         self.cancel_wait(core, client, how);
     }
@@ -333,7 +340,7 @@ impl Backend for RaftShards {
 
     #[inline]
     fn has_deferred_work(&self) -> bool {
-        self.recheck || self.leaderless.has_clients_to_check()
+        self.recheck || self.rounds.has_news() || self.leaderless.has_clients_to_check()
     }
 
     fn run_deferred(&mut self, core: &mut Core) {

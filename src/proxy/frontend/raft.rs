@@ -17,7 +17,7 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
 use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
-use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, split_if_refused};
+use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, rounds, split_if_refused};
 use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
 use crate::proxy::routing::{Merged, Router, ShardMap, TickRate};
@@ -190,9 +190,11 @@ impl FeatureSet<RaftShards> for RaftFeatures {
         if router.backend.has_news() {
             self.pubsub.review(router);
         }
+        rounds::advance_if_due(router);
     }
 
     fn tick(&mut self, router: &mut Router<RaftShards>) {
+        rounds::advance(router);
         self.pubsub.review(router);
         self.discovery.tick(router);
         self.other_proxies.tick(router);
@@ -356,7 +358,7 @@ impl Frontend<RaftShards> {
     /// Takes a shard's reply from its node to its client.
     fn receive_reply(&mut self, node: NodeIndex, mut head: ReplyHead, body: &[u8], large: Option<Bytes>) {
         let Some(key) = self.router.backend.find_in_flight(&mut self.router.core, node, head.id, body.len()) else {
-            return;
+            return rounds::receive_reply(&mut self.router, node, head, body);
         };
         if body.len() >= LARGE_REPLY_BYTES {
             let room = self.router.core.room_for_reply(key, body.len(), Recourse::Retry);

@@ -13,7 +13,9 @@ use crate::protocol::internal::identity::CancelHow;
 use crate::protocol::internal::roster::RosterEntry;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{BackendState, Core, Misplaced, Request, RequestKey};
-use crate::proxy::process::{ClientId, NodeIndex, OrderLimit, ServerStats, Settings, ShardIndex, WorkerStats};
+use crate::proxy::process::{
+    ClientId, ClientRef, NodeIndex, OrderLimit, ServerStats, Settings, ShardIndex, WorkerStats,
+};
 use crate::topology::{Level, LogIndex, Selection, ShardName, Slot, Spread};
 
 /// How often a worker needs a tick, from the most to the least frequent.
@@ -246,6 +248,11 @@ pub trait Backend: BackendState + ShardMap + BackendStats {
     /// Dispatches a cross-shard command or transaction to its coordinator.
     fn enqueue_cross_shard(&mut self, _core: &mut Core<Self>, _request: RequestKey) {
         unreachable!("only a backend that coordinates is given such a request");
+    }
+
+    /// Puts what a client [offers](super::PipelineOrder::offered) into a round, and later calls [`end_round`](super::end_round).
+    fn join_round(&mut self, _client: ClientRef) {
+        unreachable!("only a backend that coordinates has rounds");
     }
 
     /// Cancels a request whose answer is no longer needed.

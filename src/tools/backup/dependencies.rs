@@ -10,9 +10,10 @@ use super::{BackupError, SkipTarget, Skips};
 use crate::keyspace::{Entry, ExportEndHow, Keyspace, RestoredSlot, Step};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::ImportState;
+use crate::protocol::internal::round::Choice;
 use crate::protocol::internal::txn::{LockDecision, TxnStep};
 use crate::protocol::wire::Wire;
-use crate::topology::{MoveId, ShardId, SlotEpoch};
+use crate::topology::{MoveId, ShardId, SlotEpoch, WriteId};
 
 /// A two-phase commit lock: the participant shard and the lock number.
 type LockAt = (ShardId, u64);
@@ -37,25 +38,50 @@ pub struct Dependencies {
     undecided: BTreeMap<LockAt, ShardId>,
     /// The locks whose commit record was skipped, each with that record.
     skipped: BTreeMap<LockAt, SkipTarget>,
+    /// The verdicts that count, each with the number of its parts that may not have run yet. Each of those must have been staged.
+    verdicts: BTreeMap<WriteId, (Box<[u8]>, usize)>,
 }
 
 impl Dependencies {
-    /// Loads the commit decisions from a snapshot that the replay starts with.
+    /// Loads the commit decisions and verdicts from a snapshot that the replay starts with.
     pub fn begin_with(&mut self, keyspace: &Keyspace) {
-        self.decided.extend(keyspace.ledger().decisions().clone());
+        self.decided.extend(keyspace.ledger().outcomes().map(|(lock, outcome)| (lock, outcome.into())));
     }
 
     pub fn add_decision(&mut self, lock: LockAt, work: &[u8]) {
         self.decided.insert(lock, work.into());
     }
 
-    /// The write set of a lock whose transaction has committed.
-    pub fn decision(&self, lock: LockAt) -> Option<&Arc<[u8]>> {
-        self.decided.get(&lock)
+    /// The write set of a lock whose transaction has committed, or the chosen items of a part whose verdict counts.
+    pub fn decision(&self, lock: LockAt) -> Option<&[u8]> {
+        let chosen = || self.choices().find(|it| (it.shard, it.lock) == lock).map(|it| it.chosen);
+        self.decided.get(&lock).map(|work| &work[..]).or_else(chosen)
+    }
+
+    fn choices(&self) -> impl Iterator<Item = Choice<'_>> {
+        self.verdicts.values().flat_map(|(verdict, _)| Choice::all_in(verdict))
+    }
+
+    /// Notes the verdict of an entry that is about to run a round's part. It counts even if that entry is skipped.
+    pub fn note_verdict(&mut self, keyspace: &Keyspace, entry: &[u8]) {
+        if let Some(TxnStep::Run { identity, counts, chosen, verdict }) =
+            Entry::cross_shard_step(entry).and_then(TxnStep::decoded)
+            && !chosen.is_empty()
+            && keyspace.ledger().rounds().ended_by(identity.id, counts).is_some()
+            && !planted::is(Bug::CutSplitsRound)
+        {
+            let first = || (verdict.into(), Choice::all_in(verdict).count());
+            let (_, parts_left) = self.verdicts.entry(identity.id).or_insert_with(first);
+            *parts_left = parts_left.saturating_sub(1);
+            if *parts_left == 0 {
+                self.verdicts.remove(&identity.id);
+            }
+        }
     }
 
     /// Inspects an entry before it is applied. `is_settled` means that it is early enough for a snapshot to have forgotten its decision.
     pub fn before(&mut self, shard: ShardId, keyspace: &Keyspace, entry: &[u8], is_settled: bool) {
+        self.note_verdict(keyspace, entry);
         if let Some(TxnStep::Finish { lock, work }) = Entry::cross_shard_step(entry).and_then(TxnStep::decoded)
             && let Some(held) = keyspace.ledger().locks().get(&lock)
             && self.decided.remove(&(shard, lock)).is_none()
@@ -121,13 +147,18 @@ impl Dependencies {
         self.open.retain(|(shard, dependency)| is_open(*shard, &|keyspace| dependency.is_met(keyspace)));
         self.undecided.retain(|_, coordinator| is_open(*coordinator, &Keyspace::is_drained));
         self.decided.retain(|(shard, lock), _| is_open(*shard, &|it| it.ledger().has_ended(*lock)));
-        self.open.first().map(|(shard, _)| *shard).or_else(|| self.undecided.values().next().copied())
+        self.verdicts.retain(|_, (verdict, _)| {
+            Choice::all_in(verdict).any(|choice| is_open(choice.shard, &|it| it.ledger().has_ended(choice.lock)))
+        });
+        let is_unstaged = |choice: &Choice<'_>| is_open(choice.shard, &|it| Dependency::Locked(choice.lock).is_met(it));
+        let unstaged = || self.choices().find(is_unstaged).map(|choice| choice.shard);
+        self.open.first().map(|(shard, _)| *shard).or_else(|| self.undecided.values().next().copied()).or_else(unstaged)
     }
 
-    /// Releases a shard's locks: commits the transactions that are decided, and aborts the others.
+    /// Releases a shard's locks: commits the transactions and rounds that are decided, and aborts the others.
     pub fn end_locks(&self, shard: ShardId, keyspace: &mut Keyspace, skips: &mut Skips) -> Result<(), BackupError> {
-        for lock in Vec::from_iter(keyspace.ledger().locks().keys().copied()) {
-            skips.end_lock(keyspace, (shard, lock), self.decided.get(&(shard, lock)).map_or(&[], |work| work))?;
+        for lock in keyspace.ledger().open_locks(0).into_iter().map(|lock| (shard, lock.number)) {
+            skips.end_lock(keyspace, lock, self.decision(lock).unwrap_or_default())?;
         }
         Ok(())
     }

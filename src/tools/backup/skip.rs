@@ -16,7 +16,6 @@ use crate::keyspace::{BlockingError, Entry, Keyspace, Panic, SkipEffect, contain
 use crate::net::{Watchdog, lock};
 use crate::node::machine::Machine;
 use crate::node::options::APPLY_TIME_MAX;
-use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::reports::poison::{EntryPlace, EntrySummary};
 use crate::protocol::wire::Wire;
 use crate::tools::workspace::WorkError;
@@ -232,7 +231,7 @@ impl Skips {
         (shard, lock): (ShardId, u64),
         work: &[u8],
     ) -> Result<(), BackupError> {
-        let step = TxnStep::Finish { lock, work }.encoded();
+        let step = keyspace.ledger().ending(lock, work).encoded();
         let entry = Entry::CrossShard { time: keyspace.log_time(), step: &step };
         let target = SkipTarget { shard, at: Position::Lock(lock) };
         let ended = self.run(keyspace, target, &entry, |keyspace| Ok(keyspace.end_lock(lock, work)?));

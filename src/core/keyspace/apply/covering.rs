@@ -137,10 +137,12 @@ impl Keyspace {
         Read::Answered
     }
 
-    /// The requested slots that this shard can serve.
+    /// The requested slots that this shard can serve to a log entry.
     pub(in crate::keyspace) fn covered(&self, wanted: &SlotRuns, caller: Caller) -> SlotRuns {
-        if caller.seen < self.ownership() {
-            return SlotRuns::of(wanted.slots().filter(|slot| self.admits(*slot, caller.seen)));
+        let rounds = self.ledger.rounds();
+        if caller.seen < self.ownership() || rounds.has_parts() {
+            let is_open = |slot: &Slot| self.admits(*slot, caller.seen) && !rounds.has_slot(*slot);
+            return SlotRuns::of(wanted.slots().filter(is_open));
         }
         slots_to_read(self, wanted, false)
     }

@@ -14,6 +14,7 @@ mod held;
 pub(super) mod prefetch;
 pub(super) mod queue_duties;
 pub(super) mod reach;
+pub(super) mod rounds;
 mod transaction;
 pub(super) mod watch;
 
@@ -189,7 +190,7 @@ impl Keyspace {
         Ok(Read::Answered)
     }
 
-    /// The first slot of a request that this shard cannot serve, if any.
+    /// The first slot of a request that this shard cannot serve, or in which a round has locked a key that the request needs.
     #[inline(always)]
     pub(super) fn foreign_slot(
         &self,
@@ -198,6 +199,11 @@ impl Keyspace {
         selection: Selection,
         seen: u64,
     ) -> Option<Slot> {
+        if self.ledger.rounds().has_parts()
+            && let Some(slot) = rounds::locked_slot_of(self, spec, args, selection)
+        {
+            return Some(slot);
+        }
         match spec.single_slot(args, selection.database) {
             Some(slot) => (!self.admits(slot, seen)).then_some(slot),
             None => self.foreign_slot_of_several(spec, args, selection, seen),

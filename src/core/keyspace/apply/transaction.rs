@@ -24,6 +24,7 @@ use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_a
 use crate::protocol::errors;
 use crate::protocol::excess::{Excess, TRANSACTION_STEPS_MAX};
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::transaction::{EncodedTransaction, next_request, split};
 use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -227,10 +228,12 @@ impl Apply<'_> {
         spans: &mut Vec<Span>,
         mut visit: impl FnMut(&CommandSpec, Args<'_>),
     ) -> Option<Slot> {
-        let watched =
-            transaction.watched().map(|(database, key, _)| database.slot(key)).find(|&slot| !self.admits(slot));
-        if watched.is_some() {
-            return watched;
+        let rounds = self.ledger.rounds();
+        for (database, key, _) in transaction.watched() {
+            let slot = database.slot(key);
+            if !self.admits(slot) || rounds.has_parts() && rounds.blocks(KeyLock::of_key(database, key, false)) {
+                return Some(slot);
+            }
         }
         transaction.find_map(self.scope.selection, spans, |args, selection| {
             // An unknown command gets an error reply at its position.
@@ -238,7 +241,7 @@ impl Apply<'_> {
             visit(spec, args);
             if spec.is_about_all_slots(selection.database) {
                 // Require all slots, or with several shards it would cover only some (docs/internals/consistency.md: each slot once, R15).
-                return Slot::all().find(|slot| !self.admits(*slot));
+                return Slot::all().find(|slot| !self.admits(*slot) || rounds.has_slot(*slot));
             }
             self.state.foreign_slot(spec, args, selection, self.scope.caller.seen)
         })

@@ -170,6 +170,14 @@ impl Keyspace {
                         }
                     }
                 }
+                Some(TxnStep::Run { identity, counts, chosen, .. }) => {
+                    // Blocked clients are served between its items, which an attempt could not undo.
+                    estimate.attempted = Attempted::Never;
+                    let part = self.ledger.rounds().ended_by(identity.id, counts);
+                    for item in part.iter().flat_map(|(_, part)| part.contents().chosen(chosen)) {
+                        estimate.add_request(item.request, item.selection, spans);
+                    }
+                }
                 _ => return false,
             },
             _ => return false,

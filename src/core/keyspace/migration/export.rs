@@ -189,7 +189,7 @@ impl Keyspace {
     pub(super) fn freeze_export(&mut self, number: u64, round: u32) {
         let slots = self.moves.slots_of_export(number);
         // A locked slot cannot be frozen: the transaction's write set would find it gone.
-        let mut is_locked = slots.iter().any(|slot| self.ledger.closes(*slot));
+        let mut is_locked = slots.iter().any(|slot| self.ledger.has_any_lock_in(*slot));
         if planted::is(Bug::LockedSlotsFreeze) {
             is_locked = false;
         }

@@ -24,9 +24,10 @@ impl Keyspace {
         let mut writes = entry.write_ids();
         writes.retain(|(identity, _)| !self.knows_write(identity.id) && !planted::is(Bug::SkipCachesNoError));
         self.with_context(|apply, _| {
-            for lock in entry.released_locks() {
-                let abort = TxnStep::Finish { lock, work: &[] }.encoded();
-                apply.apply_cross_shard(&abort, &mut Vec::new()).expect("a step that was just encoded is understood");
+            for abort in entry.aborts() {
+                apply
+                    .apply_cross_shard(&abort.encoded(), &mut Vec::new())
+                    .expect("a step that was just encoded is understood");
             }
             for (identity, slot) in writes {
                 apply.once(Some(identity), slot, &mut Vec::new(), |_, out| {
@@ -66,12 +67,16 @@ impl Entry<'_> {
         }
     }
 
-    /// The locks of this shard that it ends.
-    fn released_locks(&self) -> Vec<u64> {
-        if let Some(TxnStep::Finish { lock, .. }) = self.txn_step() {
-            return vec![lock];
+    /// The steps that release the locks of this shard that it ends, and do nothing else.
+    fn aborts(&self) -> Vec<TxnStep<'static>> {
+        let abort = |lock| TxnStep::Finish { lock, work: &[] };
+        let own = |decision| if let LockDecision::Here { lock, .. } = decision { Some(abort(lock)) } else { None };
+        match self.txn_step() {
+            Some(TxnStep::Finish { lock, .. }) => vec![abort(lock)],
+            Some(TxnStep::Run { identity, counts, .. }) => {
+                vec![TxnStep::Run { identity, counts, chosen: &[], verdict: &[] }]
+            }
+            _ => self.lock_decisions().into_iter().filter_map(own).collect(),
         }
-        let own = |decision| if let LockDecision::Here { lock, .. } = decision { Some(lock) } else { None };
-        self.lock_decisions().into_iter().filter_map(own).collect()
     }
 }

@@ -20,7 +20,7 @@ pub enum SkipEffect {
     DropsRequest,
     /// A cross-shard transaction is aborted on all shards.
     AbortsTransaction,
-    /// A cross-shard transaction that has committed lacks its part in this shard.
+    /// A cross-shard transaction or a round that has committed lacks its part in this shard.
     DropsWriteSet,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Entry<'a> {
     pub fn skip_effect(&self) -> Option<SkipEffect> {
         match self.txn_step() {
             Some(TxnStep::Decide { .. } | TxnStep::DecideGroup { .. }) => Some(SkipEffect::AbortsTransaction),
-            Some(TxnStep::Finish { .. }) => Some(SkipEffect::DropsWriteSet),
+            Some(TxnStep::Finish { .. } | TxnStep::Run { .. }) => Some(SkipEffect::DropsWriteSet),
             _ => self.request_body().map(|_| SkipEffect::DropsRequest),
         }
     }
@@ -134,6 +134,7 @@ impl<'a> Entry<'a> {
             Self::CrossShard { .. } => match self.txn_step() {
                 Some(TxnStep::Decide { .. } | TxnStep::DecideGroup { .. }) => "cross-shard commit",
                 Some(TxnStep::Finish { .. }) => "cross-shard write set",
+                Some(TxnStep::Run { .. }) => "part of a round",
                 _ => "cross-shard step",
             },
             Self::Reject { .. } | Self::Guard { .. } => "rejection of a write",

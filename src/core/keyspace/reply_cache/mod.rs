@@ -143,8 +143,23 @@ impl ReplyCache {
             }
         }
         // The session may have been forgotten and recreated, so its presence does not prove that the write is new.
-        let unknown = is_over(identity.born, BORN_MS, now) || identity.born <= self.forgotten_until;
-        if unknown { CacheLookup::Forgotten } else { CacheLookup::New }
+        if self.is_too_old(identity, now) { CacheLookup::Forgotten } else { CacheLookup::New }
+    }
+
+    /// Whether a write was first sent so long ago that its answer may have been dropped.
+    #[inline]
+    pub fn is_too_old(&self, identity: Identity, now: LogTime) -> bool {
+        is_over(identity.born, BORN_MS, now) || identity.born <= self.forgotten_until
+    }
+
+    /// Whether its session's `low` has passed a write.
+    pub fn is_acknowledged(&self, id: WriteId) -> bool {
+        self.find(id.session).is_some_and(|session| id.sequence < session.low)
+    }
+
+    /// Whether a write would not count as new, whenever it was first sent.
+    pub fn has_seen(&self, id: WriteId) -> bool {
+        self.has(id) || self.is_acknowledged(id)
     }
 
     /// Updates a session's `low`, first-sent time and last activity from one of its writes.

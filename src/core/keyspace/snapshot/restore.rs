@@ -17,7 +17,6 @@ use crate::keyspace::store::slot_time::{ShardClock, SlotTime};
 use crate::keyspace::{Entry, Keyspace, ReadError, StoredEntry, View};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::backup::{OrphanedLock, ShardSummary};
-use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::wire::Wire;
 use crate::topology::{Database, Epoch, Level, LogTime, ShardId, Slot};
 
@@ -136,7 +135,7 @@ impl View for SlotViews {
 impl Keyspace {
     /// Whether the shard has given up all its slots and will never accept any again.
     pub fn is_drained(&self) -> bool {
-        let is_idle = self.exports().next().is_none() && self.ledger.decisions().is_empty();
+        let is_idle = self.exports().next().is_none() && self.ledger.outcomes().next().is_none();
         self.is_closing() && self.owned().is_empty() && is_idle
     }
 
@@ -151,9 +150,9 @@ impl Keyspace {
         self.moves.last_number() >= number && self.export(number).is_none_or(|export| export.is_frozen())
     }
 
-    /// Applies a write set and releases its lock. Blocks if keys are cold.
+    /// Releases a lock with its [outcome](crate::keyspace::LockLedger::outcomes). Blocks if keys are cold.
     pub fn end_lock(&mut self, lock: u64, work: &[u8]) -> Result<(), ReadError> {
-        let step = &TxnStep::Finish { lock, work }.encoded();
+        let step = &self.ledger.ending(lock, work).encoded();
         let entry = Entry::CrossShard { time: self.log_time(), step };
         self.with_reader(|it| {
             if it.fetch_all(|it| it.disk_mut().needs(&entry)) {
@@ -171,12 +170,11 @@ impl Keyspace {
     pub fn summary(&self, lost: &[ShardId]) -> ShardSummary {
         let targets = self.exports().filter(|export| export.is_frozen()).map(|export| export.to);
         let given = self.past().filter_map(|(slot, past)| past.gone.map(|(to, epoch)| (slot, to, epoch)));
-        let locks = self.ledger.locks().iter().map(|(number, lock)| OrphanedLock {
-            number: *number,
-            coordinator: lock.name.coordinator,
-            slots: lock.slots.clone(),
+        let locks = self.ledger.open_locks(self.wall_distance_ms()).into_iter().filter_map(|lock| {
+            let coordinator = lock.deciders.into_iter().find(|shard| lost.contains(shard))?;
+            Some(OrphanedLock { number: lock.number, coordinator, slots: lock.slots })
         });
-        let decisions = self.ledger.decisions().iter().filter(|((shard, _), _)| lost.contains(shard));
+        let decisions = self.ledger.outcomes().filter(|((shard, _), _)| lost.contains(shard));
         ShardSummary {
             moves: self
                 .imports()
@@ -186,8 +184,8 @@ impl Keyspace {
                 .collect(),
             taken: self.past().map(|(slot, past)| (slot, past.taken)).collect(),
             given: given.filter(|(_, to, _)| lost.contains(to)).collect(),
-            locks: locks.filter(|lock| lost.contains(&lock.coordinator)).collect(),
-            decisions: decisions.map(|((shard, lock), work)| (*shard, *lock, work.to_vec())).collect(),
+            locks: locks.collect(),
+            decisions: decisions.map(|((shard, lock), work)| (shard, lock, work.to_vec())).collect(),
         }
     }
 

@@ -302,7 +302,7 @@ impl Store {
     }
 
     /// Whether expiry is suspended in any slot.
-    pub(super) const fn has_holds(&self) -> bool {
+    pub const fn has_holds(&self) -> bool {
         self.totals.held_slots > 0
     }
 

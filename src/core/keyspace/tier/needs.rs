@@ -22,6 +22,7 @@ use crate::protocol::command::{
     CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, set_reads_value, swapped_databases,
 };
 use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::round::Item;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{Directive, LockDecision, Operation, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array};
@@ -202,7 +203,14 @@ impl Needs {
         }
     }
 
-    fn add_txn_step(&mut self, store: &Store, step: TxnStep<'_>) {
+    fn add_items<'a>(&mut self, store: &Store, items: impl Iterator<Item = Item<'a>>) {
+        for item in items {
+            self.add_body(store, RequestBody::Command(item.request), item.selection, Depth::Head);
+        }
+    }
+
+    fn add_txn_step(&mut self, keyspace: &Keyspace, step: TxnStep<'_>) {
+        let store = &keyspace.store;
         let mut add_work = |work: &[u8]| Operation::all_in(work).for_each(|it| self.add_operation(store, it, false));
         match step {
             TxnStep::Finish { work, .. } => add_work(work),
@@ -213,7 +221,16 @@ impl Needs {
                     }
                 }
             }
-            TxnStep::Lock { .. } | TxnStep::Forget { .. } => {}
+            TxnStep::Run { identity, counts, chosen, .. } => {
+                if let Some((_, part)) = keyspace.ledger.rounds().ended_by(identity.id, counts) {
+                    self.add_items(store, part.contents().chosen(chosen));
+                }
+            }
+            TxnStep::Lock { .. }
+            | TxnStep::Forget { .. }
+            | TxnStep::Stage { .. }
+            | TxnStep::Fence { .. }
+            | TxnStep::ForgetVerdict { .. } => {}
         }
     }
 
@@ -229,7 +246,7 @@ impl Needs {
             Entry::Cover { body, .. } => _ = self.add_body(store, RequestBody::Cover(body), selection, Depth::Head),
             Entry::Exec { body, time, .. } => self.add_transaction(store, body, selection, time),
             Entry::CrossShard { step, .. } => {
-                TxnStep::decoded(step).into_iter().for_each(|it| self.add_txn_step(store, it))
+                TxnStep::decoded(step).into_iter().for_each(|it| self.add_txn_step(keyspace, it))
             }
             Entry::Evict { victims, .. } => {
                 Victim::decode_all(victims).flatten().for_each(|victim| self.add(store, victim.address(), Depth::Head));
@@ -361,6 +378,11 @@ impl DiskView<&mut Keyspace> {
                 }
             }
         })
+    }
+
+    /// What the items of a round's part need. Never blocks.
+    pub fn needs_of_items(&mut self, items: &[u8]) -> Needs {
+        self.keyspace.gather(|needs, it| needs.add_items(it, Item::all_in(items)))
     }
 
     /// What a read needs. Never blocks.

@@ -1,11 +1,11 @@
-//! Snapshot encoding of two-phase commit state: locks and commit decisions. A shard that never had a lock writes nothing.
+//! Snapshot encoding of two-phase commit state: locks, commit decisions, and the parts and verdicts of rounds. A shard that never had a lock writes nothing.
 
-use super::{LockLedger, SlotLock};
+use super::{LockLedger, Part, SlotLock};
 use crate::keyspace::store::item_stream::{ItemPieces, ItemReader, ItemSource};
 use crate::keyspace::store::slot_time::ShardClock;
 use crate::protocol::internal::txn::{LockName, SlotList};
 use crate::protocol::wire::{Wire, wire_enum};
-use crate::topology::{LogTime, ShardId};
+use crate::topology::{LogTime, ShardId, WriteId};
 
 wire_enum! {
     /// One snapshot item. `Last` comes first.
@@ -15,6 +15,9 @@ wire_enum! {
         Decision { shard: ShardId, lock: u64, work: &'a [u8] } = 2,
         /// Follows its lock, if that has lasted through an outage. Requires feature level 4.
         LeasePause { lock: u64, by_ms: u64 } = 3,
+        /// This and the next require feature level 9.
+        Part { lock: u64, staged_at: LogTime, is_fenced: bool, part: &'a [u8] } = 4,
+        Verdict { round: WriteId, verdict: &'a [u8] } = 5,
     }
 }
 
@@ -46,6 +49,10 @@ impl ItemSource for LedgerItems {
             LedgerItem::Lock { lock, name, time, distance_ms, slots: SlotList::new(&slots, &mut room) }.put(item);
         } else if let Some(((shard, lock), work)) = left.decisions.pop_first() {
             LedgerItem::Decision { shard, lock, work: &work }.put(item);
+        } else if let Some((lock, Part { bytes, staged_at, is_fenced, .. })) = left.rounds.parts.pop_first() {
+            LedgerItem::Part { lock, staged_at, is_fenced, part: &bytes }.put(item);
+        } else if let Some((round, verdict)) = left.rounds.verdicts.pop_first() {
+            LedgerItem::Verdict { round, verdict: &verdict }.put(item);
         } else {
             return false;
         }
@@ -79,6 +86,12 @@ impl LedgerLoader {
                     ledger.locks.get_mut(&lock).ok_or("a lease pause without its lock")?.lease_pause_ms = by_ms;
                 }
                 LedgerItem::Decision { shard, lock, work } => ledger.add_decision(shard, lock, work),
+                LedgerItem::Part { lock, staged_at, is_fenced, part } => {
+                    let part =
+                        Part::new(part, staged_at).filter(|_| ledger.has_ended(lock)).ok_or("an invalid part")?;
+                    ledger.rounds.add_part(lock, Part { is_fenced, ..part });
+                }
+                LedgerItem::Verdict { round, verdict } => ledger.rounds.add_verdict(round, verdict),
             }
             Ok(())
         })

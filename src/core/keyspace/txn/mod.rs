@@ -7,7 +7,7 @@
 //! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
 //! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
 //! prepared state, `lent` copies values between slots, `reduction` shrinks them first, and `local_read` runs `PFCOUNT`
-//! on them at the coordinator.
+//! on them at the coordinator. `rounds` is replicated too: its parts share the lock numbers.
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
@@ -29,6 +29,7 @@ mod parts;
 mod prediction;
 mod prepare;
 mod reduction;
+mod rounds;
 mod scan;
 mod scratch;
 mod sort;
@@ -46,6 +47,7 @@ pub use expiries::LockTimes;
 pub use group::AwaitedKeys;
 pub use part::AttemptPart;
 pub use prediction::Experience;
+pub use rounds::{Part, RoundLedger};
 pub use scratch::{ForkedPrepare, Prepared, ScratchKeyspace};
 
 use super::commands::changed_bytes::keep_changed_bytes;
@@ -61,6 +63,7 @@ use crate::planted::{self, Bug};
 use crate::protocol::command::resolve_at;
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::round::{Choice, Settled};
 use crate::protocol::internal::txn::{LockDecision, LockName, Operation, TRAVEL_BYTES_MAX, TxnStep};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::wire::Wire;
@@ -79,11 +82,15 @@ pub struct SlotLock {
     lease_pause_ms: u64,
 }
 
-impl SlotLock {
+/// A slot lock or a round's part, as a restore sees it.
+#[derive(Clone, Debug)]
+pub struct OpenLock {
+    pub number: u64,
+    /// The shards of which any may have its outcome.
+    pub deciders: Vec<ShardId>,
+    pub slots: Vec<Slot>,
     /// The wall-clock time at which it was taken.
-    pub const fn date_ms(&self) -> u64 {
-        self.moment.time.get().saturating_add_signed(self.moment.distance_ms)
-    }
+    pub date_ms: u64,
 }
 
 /// A shard's locks and decisions.
@@ -95,9 +102,57 @@ pub struct LockLedger {
     /// Commit decisions: the write set for each lock at another shard.
     decisions: BTreeMap<(ShardId, u64), Arc<[u8]>>,
     decision_bytes: usize,
+    pub(super) rounds: RoundLedger,
 }
 
 impl LockLedger {
+    #[inline]
+    pub const fn rounds(&self) -> &RoundLedger {
+        &self.rounds
+    }
+
+    /// Whether a slot, or any key in it, is locked.
+    pub fn has_any_lock_in(&self, slot: Slot) -> bool {
+        self.closes(slot) || self.rounds.has_slot(slot)
+    }
+
+    /// The number of the oldest slot lock or part.
+    pub fn oldest_lock(&self) -> Option<u64> {
+        self.locks.keys().next().into_iter().chain(self.rounds.parts().keys().next()).min().copied()
+    }
+
+    /// The slot locks and the parts. `distance_ms` is how far the wall clock is ahead of log time.
+    pub fn open_locks(&self, distance_ms: i64) -> Vec<OpenLock> {
+        let locks = self.locks.iter().map(|(number, SlotLock { name, slots, moment, .. })| OpenLock {
+            number: *number,
+            deciders: vec![name.coordinator],
+            slots: slots.clone(),
+            date_ms: moment.time.get().saturating_add_signed(moment.distance_ms),
+        });
+        let parts = self.rounds.parts().iter().map(|(number, part)| OpenLock {
+            number: *number,
+            deciders: part.contents().others().collect(),
+            slots: part.contents().slots(),
+            date_ms: part.staged_at.get().saturating_add_signed(distance_ms),
+        });
+        locks.chain(parts).collect()
+    }
+
+    /// The outcomes that other shards may still need: for each lock its write set, or the chosen items of its part.
+    pub fn outcomes(&self) -> impl Iterator<Item = ((ShardId, u64), &[u8])> {
+        let choices = self.rounds.verdicts().values().flat_map(|verdict| Choice::all_in(verdict));
+        let decisions = self.decisions.iter().map(|(lock, work)| (*lock, &work[..]));
+        decisions.chain(choices.map(|choice| ((choice.shard, choice.lock), choice.chosen)))
+    }
+
+    /// The step that releases a lock with one of those outcomes. An empty one aborts.
+    pub fn ending<'a>(&self, lock: u64, outcome: &'a [u8]) -> TxnStep<'a> {
+        match self.rounds.parts().get(&lock).map(|part| part.contents().identity) {
+            Some(identity) => TxnStep::Run { identity, counts: true, chosen: outcome, verdict: &[] },
+            None => TxnStep::Finish { lock, work: outcome },
+        }
+    }
+
     /// Whether a slot is locked.
     #[inline]
     pub fn closes(&self, slot: Slot) -> bool {
@@ -116,7 +171,7 @@ impl LockLedger {
 
     /// Whether a lock has been taken and released.
     pub fn has_ended(&self, lock: u64) -> bool {
-        lock <= self.last_lock && !self.locks.contains_key(&lock)
+        lock <= self.last_lock && !self.locks.contains_key(&lock) && !self.rounds.parts().contains_key(&lock)
     }
 
     /// The locks, by number.
@@ -158,6 +213,11 @@ impl LockLedger {
         for lock in self.locks.values_mut() {
             lock.lease_pause_ms += by_ms;
         }
+    }
+
+    pub(super) fn add_part(&mut self, number: u64, part: Part) {
+        self.last_lock = number;
+        self.rounds.add_part(number, part);
     }
 
     fn add_lock(&mut self, number: u64, lock: SlotLock) {
@@ -218,12 +278,22 @@ impl Apply<'_> {
                     }
                 }
             }
+            TxnStep::Stage { lock, settled, part } => self.stage(lock, settled, part)?,
+            TxnStep::Run { identity, counts, chosen, verdict } => {
+                return Ok(self.run_part((identity, counts), chosen, verdict, out));
+            }
+            TxnStep::Fence { round } => self.fence(round),
+            TxnStep::ForgetVerdict { round } => {
+                let settled = Settled { from: round.sequence, until: round.sequence + 1 };
+                self.state.ledger.rounds.forget_verdicts(round.session, settled);
+            }
         }
         Ok(Applied::Nothing)
     }
 
     fn lock(&mut self, number: u64, name: LockName, slots: Vec<Slot>) {
-        if number > self.ledger.last_lock && slots.iter().all(|slot| self.admits(*slot)) {
+        let is_open = |slot: &Slot| self.admits(*slot) && !self.ledger.rounds.has_slot(*slot);
+        if number > self.ledger.last_lock && slots.iter().all(is_open) {
             self.state.ledger.last_lock = number;
             let moment = self.clock();
             self.state.ledger.add_lock(number, SlotLock { name, slots, moment, lease_pause_ms: 0 });

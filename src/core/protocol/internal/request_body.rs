@@ -1,7 +1,8 @@
 //! Extracts the commands and slots from a request's body. The proxy and the node share this code so that they always agree.
 
+use super::key_locks::KeyLock;
 use super::{coverage, split, transaction};
-use crate::protocol::command::resolve;
+use crate::protocol::command::{Route, resolve};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{Selection, Slot};
 
@@ -70,6 +71,29 @@ impl RequestBody<'_> {
             slots.push(*slot);
             false
         });
+    }
+
+    /// Appends the request's accesses, which cover at least its slots.
+    pub fn put_accesses(self, selection: Selection, writes: bool, spans: &mut Vec<Span>, accesses: &mut Vec<KeyLock>) {
+        if let Self::Transaction(body) = self
+            && let Ok(sent) = transaction::split(body, spans)
+        {
+            accesses.extend(sent.watched().map(|(database, key, _)| KeyLock::of_key(database, key, false)));
+        }
+        let is_about_all = self.any_selected(selection, spans, |args, selection| {
+            let Ok(spec) = resolve(args) else { return false };
+            KeyLock::find((spec, args), selection, writes, |access| {
+                accesses.push(*access);
+                false
+            });
+            if spec.route == Route::Script {
+                accesses.extend(spec.slots(args, selection).next().map(KeyLock::of_no_key));
+            }
+            matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
+        });
+        if is_about_all {
+            accesses.extend(Slot::all().map(|slot| KeyLock::of_slot(slot, writes)));
+        }
     }
 
     /// The first slot of the request that satisfies `is_it`.

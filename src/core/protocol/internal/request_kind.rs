@@ -20,6 +20,10 @@ pub enum RequestKind {
     Listen,
     /// A [request about a lull](super::lull).
     Lull,
+    /// A round's [part](super::round::Stage).
+    Stage,
+    /// Any other [request about rounds](super::round::RoundRequest). It is accepted even if the shard is short of memory or disk space.
+    Round,
 }
 
 /// One command that changes nothing.
@@ -87,7 +91,7 @@ pub struct Named {
 impl RequestKind {
     #[inline]
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Write(_) | Self::CrossShard(_))
+        matches!(self, Self::Write(_) | Self::CrossShard(_) | Self::Stage)
     }
 }
 

@@ -19,8 +19,10 @@ use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::RefusalReason;
 use crate::protocol::internal::request_body::RequestBody;
+use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::reports::verification::{MarkId, MarkPlace};
 use crate::protocol::resp::request::Span;
+use crate::protocol::wire::Wire;
 use crate::topology::{LogIndex, Term};
 
 /// One entry of a pack, which is a Raft log entry that batches several.
@@ -298,6 +300,14 @@ impl Replica {
                 self.counts.writes += 1;
                 turn.answers.reply(ticket, part.index, reply);
             });
+            // The request with the verdict counts as one write when it is answered.
+            if outcome == EntryOutcome::Reply
+                && self.log.is_leading()
+                && let Some(TxnStep::Run { chosen, .. }) = TxnStep::decoded(step)
+            {
+                self.counts.writes +=
+                    chosen.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>().saturating_sub(1);
+            }
         }
     }
 

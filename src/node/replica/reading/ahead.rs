@@ -1,7 +1,7 @@
 //! Executes a leader's `strong` reads while their ReadIndex request is in flight, so that its response only has to
 //! release the replies.
 
-use super::all_keys::passes_at_once;
+use super::all_keys::{awaits_locks, passes_at_once};
 use super::execution::{execute, must_wait, reply_index};
 use super::{ReadPath, ReadRequest};
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt};
@@ -40,7 +40,7 @@ impl ReadPath {
             let asked = &ReadRequest::of(read);
             let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
             let is_here = !read.after_writes
-                && (!read.covers || read.since.is_none() || passes_at_once(cx.log, asked, at, spans))
+                && (!awaits_locks(cx.log, asked) || passes_at_once(cx.log, asked, at, spans))
                 && !self.slow.precedes(&read.ticket)
                 && !must_wait(cx.log, &read.request)
                 && !read.at.is_some_and(|at| migration.is_behind(at, cx.log))

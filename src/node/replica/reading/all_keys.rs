@@ -1,6 +1,8 @@
 //! Checks the reads over all keys that must not show half of a transaction (docs/internals/order.md).
 //!
 //! Invariant: such a read is executed only after the locks that its replica had at its read index, or later, have been released.
+//!
+//! Unchecked reads over all keys, such as `SCAN`, wait here too, but only for the parts of rounds. They skip locked slots.
 
 use super::{ReadPath, ReadRequest, refuse_read};
 use crate::keyspace::{ReadAt, shows_no_transaction_since, slots_to_read};
@@ -10,9 +12,9 @@ use crate::node::replica::{AppliedLog, Context, Migration};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::frame::RefusalReason;
-use crate::protocol::resp::request::Span;
+use crate::protocol::resp::request::{Span, name_and_second_argument};
 
-/// The reads that wait for locks, each with the number of the newest lock that it waits for. They are in the order of these numbers.
+/// The reads that wait for locks, each with the number of the newest lock that it waits for.
 #[derive(Debug, Default)]
 pub(super) struct LockWaits(Vec<(u64, WaitingRead)>);
 
@@ -31,10 +33,27 @@ impl LockWaits {
     }
 
     fn take_ready(&mut self, log: &AppliedLog) -> Vec<WaitingRead> {
-        let oldest = log.keyspace().and_then(|keyspace| keyspace.ledger().locks().keys().next());
-        let count = self.0.partition_point(|(newest, _)| oldest.is_none_or(|oldest| newest < oldest));
-        self.0.drain(..count).map(|(_, read)| read).collect()
+        let Some(ledger) = log.keyspace().map(|keyspace| keyspace.ledger()) else { return self.remove(|_| true) };
+        let (oldest_lock, oldest_part) = (ledger.oldest_lock(), ledger.rounds().parts().keys().next().copied());
+        let is_ready = |(newest, read): &mut (u64, WaitingRead)| {
+            if read.since.is_some() { oldest_lock } else { oldest_part }.is_none_or(|oldest| *newest < oldest)
+        };
+        self.0.extract_if(.., is_ready).map(|(_, read)| read).collect()
     }
+}
+
+/// Whether a read has to [wait for locks](ReadPath::await_locks), if there are any that it does not skip.
+#[inline]
+pub(super) fn awaits_locks(log: &AppliedLog, asked: &ReadRequest<'_>) -> bool {
+    let has_parts = || log.keyspace().is_some_and(|keyspace| keyspace.ledger().rounds().has_parts());
+    if asked.covers { asked.since.is_some() || has_parts() } else { has_parts() && is_scan(asked) }
+}
+
+/// A scan of a whole database names its slot, and waits like any read of keys.
+#[inline(never)]
+fn is_scan(asked: &ReadRequest<'_>) -> bool {
+    !asked.selection.database.is_whole()
+        && name_and_second_argument(asked.body).is_some_and(|(name, ..)| name.eq_ignore_ascii_case(b"scan"))
 }
 
 /// The slots of a read that are here, and whether it passes its check. `None` if it is malformed.
@@ -49,12 +68,12 @@ fn check(log: &AppliedLog, asked: &ReadRequest<'_>, at: ReadAt, spans: &mut Vec<
 /// Whether a checked read over all keys has no lock to wait for, and passes its check.
 #[cold]
 pub(super) fn passes_at_once(log: &AppliedLog, asked: &ReadRequest<'_>, at: ReadAt, spans: &mut Vec<Span>) -> bool {
-    log.keyspace().is_some_and(|keyspace| keyspace.ledger().locks().is_empty())
+    log.keyspace().is_some_and(|keyspace| keyspace.ledger().oldest_lock().is_none())
         && check(log, asked, at, spans).is_some_and(|(_, passes)| passes)
 }
 
 impl ReadPath {
-    /// Continues with a checked read over all keys whose read index is applied. Returns `false` if it was refused.
+    /// Continues with a read over all keys whose read index is applied. Returns `false` if it was refused.
     #[cold]
     pub(super) fn await_locks(
         &mut self,
@@ -63,7 +82,7 @@ impl ReadPath {
         cx: &mut Context<'_, '_>,
     ) -> bool {
         let ledger = cx.log.keyspace().map(|keyspace| keyspace.ledger());
-        match ledger.filter(|ledger| !ledger.locks().is_empty() && !planted::is(Bug::EarlierLockIgnored)) {
+        match ledger.filter(|ledger| ledger.oldest_lock().is_some() && !planted::is(Bug::EarlierLockIgnored)) {
             Some(ledger) => self.behind_locks.0.push((ledger.last_lock(), asked.to_waiting(Vec::new(), cx))),
             None => return self.answer_unless_flagged(asked, migration, cx),
         }
@@ -87,6 +106,9 @@ impl ReadPath {
     ) -> bool {
         let ReadRequest { resp3, selection, ticket, .. } = asked;
         let at = ReadAt { clock: cx.clock(), resp3, selection };
+        if asked.since.is_none() {
+            return self.execute_read(asked, at.clock, migration, cx);
+        }
         let Some((covered, passes)) = check(cx.log, &asked, at, cx.turn.spans) else {
             return refuse_read(ticket, RefusalReason::NoReplica, cx);
         };

@@ -15,7 +15,7 @@ mod request;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use self::all_keys::LockWaits;
+use self::all_keys::{LockWaits, awaits_locks};
 use self::execution::{NotRead, execute, must_wait, reply_index};
 use self::request::ReadRequest;
 use super::{AppliedLog, Context, Incoming, Migration};
@@ -260,7 +260,7 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) -> bool {
-        if asked.covers && asked.since.is_some() {
+        if awaits_locks(cx.log, &asked) {
             return self.await_locks(asked, migration, cx);
         }
         self.execute_read(asked, clock, migration, cx)

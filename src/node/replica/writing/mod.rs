@@ -161,9 +161,9 @@ impl Admission {
             return Err(RefusalReason::TooLong);
         }
         let bytes = match kind {
-            RequestKind::Write(WriteKind::Cancel { .. }) => return Ok(Permit::default()),
+            RequestKind::Write(WriteKind::Cancel { .. }) | RequestKind::Round => return Ok(Permit::default()),
             RequestKind::Write(WriteKind::Block(_)) => COPIES * length as u64 + waiter_bytes_max(body),
-            RequestKind::CrossShard(_) => CROSS_SHARD_COPIES * length as u64,
+            RequestKind::CrossShard(_) | RequestKind::Stage => CROSS_SHARD_COPIES * length as u64,
             _ => COPIES * length as u64,
         };
         // The node's own port cannot retry, and limits its clients itself.

@@ -155,7 +155,7 @@ pub fn replica_report(replica: &Replica, catalog: Option<&Catalog>, now: Moment,
         activity: replica.keyspace().map_or(stateless.clone(), |keyspace| ActivityReport {
             clients_blocked: keyspace.attached_count() + replica.txn().listeners.count() as u64,
             clients_detached: keyspace.detached_count(),
-            locks: keyspace.ledger().report(status.log_time),
+            locks: replica.txn().lock_reports(keyspace, status.log_time, now),
             one_shard_writes: Some(replica.counts().writes.saturating_sub(replica.txn().counts().decided)),
             transactions: replica.txn().counts().report(),
             queues: replica.queue_reports(now, wall, QUEUES_MAX),

@@ -346,7 +346,15 @@ fn a_held_request_keeps_its_other_slots_from_new_locks_until_its_lock_is_stuck()
     let (head, ticket) = (RequestHead::decode(&[0; REQUEST_HEAD_BYTES]).unwrap().0, ticket(1, 99));
     let deadline = pair.b.now + Duration::from_millis(500);
     let held = || ParkedRequest { head, body: Vec::new(), ticket, deadline, seed: 0, permit: Default::default() };
-    assert_eq!(pair.b.txn.admit(&pair.b.keyspace, (ticket, false), slots, held), Ok(false));
+    assert_eq!(
+        pair.b.txn.admit(
+            &pair.b.keyspace,
+            (ticket, false),
+            slots.iter().map(|slot| KeyLock::of_slot(*slot, true)).collect(),
+            held
+        ),
+        Ok(false)
+    );
     pair.b.commit();
     pair.send(1, (0, 0));
     pair.run(9);

@@ -140,7 +140,8 @@ impl Leader {
             catalog: &self.catalog,
             now: self.now,
             round_trip: self.round_trip,
-            date_ms: TIME.get(),
+            clock: TIME,
+            is_awaited: &|_| true,
             shortage: self.shortage,
             memory: &self.memory,
             kept_bytes_max: usize::MAX,
@@ -384,7 +385,7 @@ fn behind_a_request_that_waits_for_a_lock_all_of_its_client_do() {
     let (head, deadline) = (RequestHead::decode(&[0; REQUEST_HEAD_BYTES]).unwrap().0, b.now + Duration::from_secs(60));
     let taken = [(ticket(1, 1), locked), (ticket(1, 2), free), (ticket(2, 3), free)].map(|(ticket, slot)| {
         let held = || ParkedRequest { head, body: Vec::new(), ticket, deadline, seed: 0, permit: Default::default() };
-        b.txn.admit(&b.keyspace, (ticket, false), vec![slot], held).unwrap()
+        b.txn.admit(&b.keyspace, (ticket, false), vec![KeyLock::of_slot(slot, true)], held).unwrap()
     });
     assert_eq!(taken, [false, false, true]);
     settle(&mut a, &mut b, "1");

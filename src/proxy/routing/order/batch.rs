@@ -1,9 +1,9 @@
-//! Sends consecutive requests of one client to a coordinator as one [batch].
+//! Sends consecutive requests of one client together: in [rounds](super::staging), or else to a coordinator as one [batch].
 //!
-//! Each *item* keeps its own record and its place in the reply order, but is not dispatched. A further record, the *carrier*, takes their
-//! bodies along under one write ID. The coordinator commits and answers a prefix, and the other items get a new carrier or go singly.
+//! Each *item* keeps its own record and its place in the reply order, but is not dispatched. For a coordinator, a further record, the
+//! *carrier*, takes their bodies along under one write ID. A round or a coordinator answers a prefix, and the other items are sent again.
 //!
-//! Invariants: the carrier or a single item is its client's only read or write in flight; the items of a carrier never change.
+//! Invariants: a round, the carrier or a single item has its client's only reads and writes in flight; the items of a carrier never change.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::Stage;
 use super::atomic::resend_in_parts;
 use super::reads::{begin_read_only, reads_named_keys};
+use super::staging::{Omission, Sequel, Staging, WINDOW_MAX, may_stage};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
 use crate::protocol::errors::{self, Cause};
@@ -19,10 +20,11 @@ use crate::protocol::internal::txn::batch::{self, Pace};
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::request::Args;
 use crate::protocol::script::may_have_calls;
-use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKey, State};
+use crate::proxy::clients::{Answer, ClientProtocol, Deadline, Request, RequestKey, Requests, State};
 use crate::proxy::process::{Callee, ClientId, CommandClass, OrderLimit};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
+use crate::proxy::routing::hot_slots::HotSlots;
 use crate::proxy::routing::route::KeyLocation;
 use crate::proxy::routing::router::Router;
 use crate::topology::Slot;
@@ -44,11 +46,13 @@ pub struct BatchPacer {
     /// A request that shares no slot with the batch joins only if the batch then has at most this many.
     slot_budget: u16,
     singles: u8,
+    /// The most requests for one round.
+    pub(super) window: usize,
 }
 
 impl Default for BatchPacer {
     fn default() -> Self {
-        Self { slot_budget: SLOTS_FIRST, singles: 0 }
+        Self { slot_budget: SLOTS_FIRST, singles: 0, window: WINDOW_MAX }
     }
 }
 
@@ -65,7 +69,7 @@ impl BatchPacer {
 #[derive(Debug)]
 struct Item {
     key: RequestKey,
-    /// Its slots, starting with the one that holds its cached reply. There may be duplicates.
+    /// Its slots, starting with the one that holds its cached reply. There may be duplicates. Empty as long as only rounds need it.
     slots: Vec<Slot>,
     /// Whether it needs a coordinator even if one shard owns those slots.
     is_coordinated: bool,
@@ -73,11 +77,40 @@ struct Item {
     may_stray: bool,
 }
 
+/// What the items of a carrier add up to.
+#[derive(Debug, Default)]
+struct Load {
+    items: usize,
+    slots: BTreeSet<Slot>,
+    bytes: usize,
+}
+
+impl Load {
+    fn has_room_for(&self, slots: &[Slot], bytes: usize, slot_budget: u16) -> bool {
+        let added = slots.iter().filter(|slot| !self.slots.contains(slot)).count();
+        let budget = if added < slots.len() { SLOTS_MAX } else { slot_budget };
+        // A second item always fits, or a budget that has shrunk below two items could not grow again.
+        let is_within_budget = self.slots.len() + added <= budget.into() || self.items == 1;
+        self.items < ITEMS_MAX && self.bytes + bytes <= BYTES_MAX && is_within_budget
+    }
+
+    fn add(&mut self, slots: &[Slot], bytes: usize) {
+        self.items += 1;
+        self.slots.extend(slots);
+        self.bytes += bytes;
+    }
+}
+
 /// A client's accepted requests that are neither answered nor in flight on their own.
 #[derive(Debug, Default)]
 pub struct Batch {
     items: VecDeque<Item>,
-    carrier: Option<RequestKey>,
+    /// Set while its items go into rounds.
+    staging: Option<Staging>,
+    /// Whether it was formed for rounds, so that a carrier may not have room for all its items.
+    is_long: bool,
+    /// The carrier, and the number of its items.
+    carrier: Option<(RequestKey, usize)>,
     /// Whether the carrier has gone to the shard of a hot slot that the first item does not use.
     is_diverted: bool,
     /// Whether that has failed, so that the first item's shard coordinates from now on.
@@ -85,12 +118,31 @@ pub struct Batch {
     /// The latest item that was sent singly, and the extent of its failure until that is handled.
     single: Option<(Item, Option<Extent>)>,
     /// What the items add up to while the batch forms.
-    slots: BTreeSet<Slot>,
-    bytes: usize,
+    load: Load,
     one_shard_run: usize,
 }
 
 impl Batch {
+    pub(super) fn keys(&self) -> impl Iterator<Item = RequestKey> {
+        self.items.iter().map(|item| item.key)
+    }
+
+    /// How many items the next carrier takes. One goes without a carrier.
+    fn carried<B: Backend>(&self, requests: &Requests<B>, pacer: &BatchPacer) -> usize {
+        let mut load = Load::default();
+        let fits = |item: &&Item| {
+            let bytes = requests[item.key].body().len();
+            let fits = load.items == 0 || load.has_room_for(&item.slots, bytes, pacer.slot_budget);
+            load.add(&item.slots, bytes);
+            fits
+        };
+        match self.is_long {
+            _ if pacer.singles > 0 => 1,
+            true => self.items.iter().take_while(fits).count(),
+            false => self.items.len(),
+        }
+    }
+
     /// Notes that an outage has failed one of the client's requests.
     pub(super) fn note_failure(&mut self, key: RequestKey, error: &[u8]) {
         if let Some((_, extent)) = self.single.as_mut().filter(|(item, _)| item.key == key) {
@@ -125,7 +177,7 @@ const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
 }
 
 /// Whether a coordinator executes a command outside `MULTI` as its shards would.
-fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
+pub(super) fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_route = match spec.route {
         Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
         Route::Split(_) => spec.is_write() || args.len() == 2 || reads_named_keys(spec, args),
@@ -144,6 +196,69 @@ const fn merge_of_read(spec: &CommandSpec) -> Option<Merge> {
         Route::Split(merge) if !spec.is_write() => Some(merge),
         _ => None,
     }
+}
+
+fn slots_of<B: Backend>(request: &Request<B>) -> Vec<Slot> {
+    let mut slots = Vec::from_iter(request.slot);
+    request.request_body().put_slots(request.selection, &mut Vec::new(), &mut slots);
+    slots
+}
+
+fn may_stray<B: Backend>(request: &Request<B>) -> bool {
+    may_have_calls(request.body()) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort)
+}
+
+/// Moves the hottest slot of a cross-shard request to the front, so that such requests meet at one coordinator. Returns its location.
+fn prefer_hot_slot<B: Backend>(hot_slots: &mut HotSlots, backend: &B, slots: &mut [Slot]) -> Option<KeyLocation> {
+    let hot = hot_slots.choose(slots)?;
+    backend.locate_slot(slots[hot]).inspect(|_| slots.swap(0, hot))
+}
+
+/// Finds the slots of the items that were accepted for rounds, before any goes another way.
+fn complete_items<B: Backend>(Router { core, backend, hot_slots }: &mut Router<B>, id: ClientId) {
+    let items = core.clients[id].order.batch.iter_mut().flat_map(|batch| batch.items.iter_mut().rev());
+    for item in items.take_while(|item| item.slots.is_empty()) {
+        let request = &core.requests[item.key];
+        (item.slots, item.may_stray) = (slots_of(request), may_stray(request));
+        if item.is_coordinated {
+            prefer_hot_slot(hot_slots, backend, &mut item.slots);
+        }
+    }
+}
+
+/// Continues a client's batch after a round, of whose requests so many have been answered.
+pub fn end_round<B: Backend>(router: &mut Router<B>, id: ClientId, answered: usize, omission: Option<Omission>) {
+    let order = &mut router.core.clients[id].order;
+    let batch = order.batch.as_mut().expect("a batch lasts as long as its round");
+    let staging = batch.staging.as_mut().expect("it was offered");
+    match staging.end_round(&mut order.pacer.window, answered, omission) {
+        Sequel::Round => {}
+        Sequel::Detour => order.pacer.singles = 1,
+        Sequel::Coordinator => batch.staging = None,
+    }
+    router.continue_pipeline(id);
+}
+
+/// Offers a client's batch to the next round, or starts a checked read with it. Returns `false` if it goes another way.
+fn offer<B: Backend>(router: &mut Router<B>, id: ClientId) -> bool {
+    let order = &router.core.clients[id].order;
+    let Some(Batch { items, staging: Some(staging), .. }) = order.batch.as_deref() else { return false };
+    let Item { key, is_coordinated, .. } = items[0];
+    if staging.is_offered {
+        return true;
+    }
+    if order.is_aborted() || order.pacer.singles > 0 || items.len() == 1 && !is_coordinated {
+        return false;
+    }
+    let Request { shard, slot, .. } = router.core.requests[key];
+    let coordinator = Destination::Coordinator(KeyLocation { shard, slot, is_multi_slot: false });
+    if items.len() == 1 && begin_read_only(router, key, coordinator) {
+        return true;
+    }
+    let client = &mut router.core.clients[id];
+    client.order.batch.iter_mut().flat_map(|batch| &mut batch.staging).for_each(|it| it.is_offered = true);
+    router.backend.join_round(client.reference(id));
+    true
 }
 
 /// Forming a batch.
@@ -187,6 +302,16 @@ impl<B: Backend> Router<B> {
 
     fn fits_batch(&self, id: ClientId, spec: &CommandSpec, args: Args<'_>, bytes: usize) -> bool {
         let client = &self.core.clients[id];
+        if let Some(Batch { load, is_long: true, .. }) = client.order.batch.as_deref() {
+            let mut count = 0;
+            let is_plain = |slot| {
+                count += 1;
+                count <= SLOTS_MAX && !self.backend.is_any_down(std::iter::once(slot))
+            };
+            return load.items < WINDOW_MAX
+                && load.bytes + bytes <= BYTES_MAX
+                && self.all_slots(id, spec, args, is_plain);
+        }
         let mut slots = Vec::new();
         let is_small = self.all_slots(id, spec, args, |slot| {
             slots.push(slot);
@@ -197,14 +322,10 @@ impl<B: Backend> Router<B> {
         }
         let is_split_read = merge_of_read(spec).is_some() && slots.len() > 1;
         let Some(batch) = &client.order.batch else { return !is_split_read };
-        let added = slots.iter().filter(|slot| !batch.slots.contains(slot)).count();
-        let budget = if added < slots.len() { SLOTS_MAX } else { client.order.pacer.slot_budget };
         let ends_run = batch.one_shard_run >= ONE_SHARD_RUN_MAX
             && client.session.order() != OrderLimit::ALL
             && (is_split_read || self.are_in_one_shard(&slots));
-        // A second item always fits, or a budget that has shrunk below two items could not grow again.
-        let is_within_budget = batch.slots.len() + added <= budget.into() || batch.items.len() == 1;
-        batch.items.len() < ITEMS_MAX && batch.bytes + bytes <= BYTES_MAX && is_within_budget && !ends_run
+        batch.load.has_room_for(&slots, bytes, client.order.pacer.slot_budget) && !ends_run
     }
 
     fn are_in_one_shard(&self, slots: &[Slot]) -> bool {
@@ -214,44 +335,49 @@ impl<B: Backend> Router<B> {
     /// Adds an accepted request to the batch that is forming, or starts a batch with a cross-shard request if it can.
     #[inline(never)]
     pub fn enqueue_batched(&mut self, key: RequestKey, mut destination: Destination) {
-        let request = &self.core.requests[key];
-        let (id, body) = (request.client, request.body());
-        let is_first = !self.core.clients[id].order.is_batching();
-        let is_plain = !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(body));
+        let (Destination::Shard(location) | Destination::Coordinator(location)) = destination;
+        let is_cross_shard = matches!(destination, Destination::Coordinator(..));
+        let request = &mut self.core.requests[key];
+        (request.shard, request.slot) = (location.shard, location.slot);
+        let (id, bytes) = (request.client, request.body().len());
+        let order = &mut self.core.clients[id].order;
+        if order.is_batching()
+            && let Some(batch) = order.batch.as_mut().filter(|batch| batch.is_long)
+        {
+            request.state = State::Scattered;
+            batch.load.add(&[], bytes);
+            let item = Item { key, slots: Vec::new(), is_coordinated: is_cross_shard, may_stray: false };
+            return batch.items.push_back(item);
+        }
+        let is_first = !order.is_batching();
+        let is_plain =
+            !request.delivery.awaited && (!is_transaction(request) || batch::watches_nothing(request.body()));
         let changes_registry = matches!(&request.answer, Answer::Exec(plan) if plan.changes_registry);
-        if is_first && (changes_registry || body.len() > BYTES_MAX) {
+        if is_first && (changes_registry || bytes > BYTES_MAX) {
             return self.enqueue_alone(key, destination);
         }
-        let (Destination::Shard(location) | Destination::Coordinator(location)) = destination;
-        let mut slots = Vec::from_iter(location.slot);
-        request.request_body().put_slots(request.selection, &mut Vec::new(), &mut slots);
+        let (mut slots, may_stray) = (slots_of(request), may_stray(request));
         if is_first && (slots.len() > SLOTS_MAX.into() || self.backend.is_any_down(slots.iter().copied())) {
             return self.enqueue_alone(key, destination);
         }
-        if let Destination::Coordinator(coordinator) = &mut destination
-            && let Some(hot) = self.hot_slots.choose(&slots)
-            && let Some(location) = self.backend.locate_slot(slots[hot])
-        {
-            *coordinator = location;
-            slots.swap(0, hot);
+        if let Destination::Coordinator(coordinator) = &mut destination {
+            *coordinator = prefer_hot_slot(&mut self.hot_slots, &self.backend, &mut slots).unwrap_or(location);
         }
         if is_first && !(self.may_batch(id) && is_plain) {
             return self.enqueue_alone(key, destination);
         }
-        let is_cross_shard = matches!(destination, Destination::Coordinator(..));
-        let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
-        let may_stray = may_have_calls(body) || by_id(request.command.id()).is_some_and(CommandSpec::is_sort);
-        let order = &mut self.core.clients[id].order;
-        order.stage = Stage::Batching;
-        let batch = order.batch.get_or_insert_default();
-        debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
-        batch.slots.extend(&slots);
-        batch.bytes += body.len();
-        batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
-        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard, may_stray });
+        let is_long = !may_stray && may_stage(self, id);
         let request = &mut self.core.requests[key];
         request.state = State::Scattered;
-        request.shard = location.shard;
+        let needs_locks = is_cross_shard && by_id(request.command.id()).and_then(merge_of_read).is_none();
+        let order = &mut self.core.clients[id].order;
+        order.stage = Stage::Batching;
+        let new = || Box::new(Batch { is_long, staging: is_long.then(Staging::default), ..Batch::default() });
+        let batch = order.batch.get_or_insert_with(new);
+        debug_assert!(batch.carrier.is_none(), "the items of a carrier never change");
+        batch.load.add(if batch.is_long { &[] } else { &slots }, bytes);
+        batch.one_shard_run = if needs_locks { 0 } else { batch.one_shard_run + 1 };
+        batch.items.push_back(Item { key, slots, is_coordinated: is_cross_shard, may_stray });
     }
 }
 
@@ -270,18 +396,25 @@ impl<B: Backend> Router<B> {
                 self.fail_alike(id, &failed, extent, error.as_bytes());
                 continue;
             }
-            let Some(first) = batch.items.front() else {
+            if batch.items.is_empty() {
                 client.order.batch = None;
                 return;
-            };
-            match self.backend.locate_slot(first.slots[0]) {
-                _ if client.order.stage == Stage::Aborted => self.fail_item(id, &Cause::EarlierFailure.not_executed()),
+            }
+            if offer(self, id) {
+                return;
+            }
+            complete_items(self, id);
+            let order = &mut self.core.clients[id].order;
+            let Some(batch) = &order.batch else { return };
+            let count = batch.carried(&self.core.requests, &order.pacer);
+            match self.backend.locate_slot(batch.items[0].slots[0]) {
+                _ if order.stage == Stage::Aborted => self.fail_item(id, &Cause::EarlierFailure.not_executed()),
                 None => self.fail_item(id, errors::NO_OWNER),
-                Some(location) if batch.items.len() == 1 || client.order.pacer.singles > 0 => {
-                    client.order.pacer.singles = client.order.pacer.singles.saturating_sub(1);
+                Some(location) if count == 1 => {
+                    order.pacer.singles = order.pacer.singles.saturating_sub(1);
                     self.send_singly(id, location);
                 }
-                Some(location) => self.send_carrier(id, location),
+                Some(location) => self.send_carrier(id, count, location),
             }
         }
     }
@@ -290,7 +423,7 @@ impl<B: Backend> Router<B> {
         self.core.clients.get_mut(id)?.order.batch.as_mut()?.items.pop_front()
     }
 
-    /// Removes the item that gets the next reply of a carrier.
+    /// Removes the item that gets the next reply of a round or a carrier.
     pub fn next_item(&mut self, id: ClientId, reply_bytes: usize) -> Option<RequestKey> {
         let key = self.pop_item(id)?.key;
         self.core.note_if_slow(&self.backend, key, reply_bytes, |request| request.body().into());
@@ -344,9 +477,9 @@ impl<B: Backend> Router<B> {
     }
 
     /// Batches that share a hot slot meet at its shard, which commits them in groups. Others go to the shard of their first item.
-    fn send_carrier(&mut self, id: ClientId, of_first: KeyLocation) {
+    fn send_carrier(&mut self, id: ClientId, count: usize, of_first: KeyLocation) {
         let Some(batch) = &mut self.core.clients[id].order.batch else { return };
-        let slots = Vec::from_iter(batch.items.iter().flat_map(|item| &item.slots).copied());
+        let slots = Vec::from_iter(batch.items.iter().take(count).flat_map(|item| &item.slots).copied());
         let hot = self.hot_slots.choose(&slots).map(|at| slots[at]).filter(|_| !batch.avoids_hot_slots);
         batch.is_diverted = hot.is_some_and(|slot| !batch.items[0].slots.contains(&slot));
         let coordinator =
@@ -355,7 +488,7 @@ impl<B: Backend> Router<B> {
         let mut callees: Vec<Arc<Callee>> = Vec::new();
         let Request { selection, resp3, level, .. } = self.core.requests[batch.items[0].key];
         let mut database = selection.database;
-        for request in batch.items.iter().map(|item| &self.core.requests[item.key]) {
+        for request in batch.keys().take(count).map(|key| &self.core.requests[key]) {
             if request.selection.database != database && !planted::is(Bug::BatchKeepsDatabase) {
                 database = request.selection.database;
                 put_select(&mut body, database);
@@ -369,7 +502,7 @@ impl<B: Backend> Router<B> {
         }
         let deadline = Deadline::after(self.core.env.now(), self.core.env.settings().limits.timeout(body.len()));
         let key = self.core.requests.allocate(id, self.core.env.now(), deadline);
-        batch.carrier = Some(key);
+        batch.carrier = Some((key, count));
         let carrier = &mut self.core.requests[key];
         (carrier.selection, carrier.resp3, carrier.level) = (selection, resp3, level);
         carrier.class = CommandClass::Write;
@@ -386,9 +519,10 @@ impl<B: Backend> Router<B> {
         self.core.requests.free(carrier);
         let client = &mut self.core.clients[id];
         client.end_await();
+        let mut count = 0;
         if let Some(batch) = &mut client.order.batch {
-            debug_assert_eq!(batch.carrier, Some(carrier), "a batch has one carrier at a time");
-            batch.carrier = None;
+            debug_assert_eq!(batch.carrier.map(|(key, _)| key), Some(carrier), "a batch has one carrier at a time");
+            count = batch.carrier.take().map_or(0, |(_, count)| count);
             // The first item must not fail because of a shard or a slot that it does not need.
             if batch.is_diverted && matches!(Outage::of(answer, false), Some(Outage::NoEffect(_))) {
                 batch.avoids_hot_slots = true;
@@ -411,7 +545,7 @@ impl<B: Backend> Router<B> {
             (None, None) if errors::failure_in(answer).is_some() => client.order.pacer.note(Pace::Singly),
             (None, _) if planted::is(Bug::UnknownBatchResent) => self.fail_item(id, errors::OUTCOME_UNKNOWN),
             (None, _) => {
-                while let Some(item) = self.pop_item(id) {
+                for item in Vec::from_iter((0..count).map_while(|_| self.pop_item(id))) {
                     let error = if self.core.requests[item.key].write {
                         errors::OUTCOME_UNKNOWN
                     } else {
@@ -442,7 +576,7 @@ impl<B: Backend> Router<B> {
 
     /// Withdraws the carrier of a client that is being freed.
     pub fn forget_batch(&mut self, id: ClientId) {
-        if let Some(carrier) = self.core.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
+        if let Some((carrier, _)) = self.core.clients[id].order.batch.take().and_then(|batch| batch.carrier) {
             self.backend.forget_request(&mut self.core, carrier);
         }
     }

@@ -1,18 +1,19 @@
 //! Keeps the order of a pipeline across shards (docs/internals/order.md).
 //!
 //! A request waits, unparsed, until its client's earlier requests are answered, unless all of them use only its slot. It skips the wait if
-//! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests to one coordinator, `reads`
-//! saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
+//! the pipeline is longer than the client's [`OrderLimit`]. `batch` saves the waits by sending several requests together, in rounds (`staging`) or to
+//! one coordinator. `reads` saves those between reads, `messages` saves those for pub/sub messages, and `failure` decides what follows a request that an outage has
 //! failed. `atomic` keeps the commands over several keys whole.
 //!
 //! Invariant: unless a wait was skipped, a client's unanswered reads and writes are one request, one batch, one run of reads, reads below
 //! `strong`, or all in one slot.
 
 pub mod atomic;
-mod batch;
+pub mod batch;
 mod failure;
 pub mod messages;
 pub mod reads;
+pub mod staging;
 
 use self::batch::{Batch, BatchPacer};
 use self::messages::{DeferredRequests, follows_message};

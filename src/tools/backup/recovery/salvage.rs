@@ -125,6 +125,7 @@ impl Salvage {
         part: &[u8],
         skips: &mut Skips,
     ) -> Result<(), NotReplayed> {
+        self.decisions.note_verdict(keyspace, part);
         if skips.replay(keyspace, target, part)? {
             self.decisions.after(keyspace, part);
         } else {
@@ -191,22 +192,22 @@ impl Salvage {
             self.decisions = Dependencies::default();
         }
         for (participant, OrphanedLock { number: lock, coordinator, slots }) in self.orphaned.drain(..) {
-            match self.decisions.decision((participant, lock)).cloned() {
+            match self.decisions.decision((participant, lock)).map(Arc::from) {
                 Some(work) => salvaged.decisions.push(Decision { participant, coordinator, lock, work }),
                 None => salvaged.aborted.extend(slots),
             }
         }
         let healthy = BTreeSet::from_iter(self.shards.iter().filter(|copy| copy.is_healthy).map(|copy| copy.shard));
         for copy in &mut self.shards {
-            for (number, lock) in copy.keyspace.ledger().locks() {
-                let is_certain = copy.is_healthy && healthy.contains(&lock.name.coordinator);
-                if is_certain || self.decisions.decision((copy.shard, *number)).is_some() {
+            for lock in copy.keyspace.ledger().open_locks(copy.keyspace.wall_distance_ms()) {
+                let is_certain = copy.is_healthy && lock.deciders.iter().all(|shard| healthy.contains(shard));
+                if is_certain || self.decisions.decision((copy.shard, lock.number)).is_some() {
                     continue;
                 }
                 salvaged.aborted.extend(&lock.slots);
                 if !copy.is_healthy {
                     // A client is answered before the participants log the write set, and the coordinator forgets it afterwards.
-                    copy.complete_ms = copy.complete_ms.min(lock.date_ms());
+                    copy.complete_ms = copy.complete_ms.min(lock.date_ms);
                 }
             }
             self.decisions.end_locks(copy.shard, &mut copy.keyspace, skips)?;

@@ -481,7 +481,7 @@ impl<'a> Replay<'a> {
             }
         };
         for (shard, Replayed { keyspace, .. }) in &mut self.shards {
-            let has_locks = !keyspace.ledger().locks().is_empty();
+            let has_locks = keyspace.ledger().oldest_lock().is_some();
             let forks = has_locks && finality == Finality::Continues && !planted::is(Bug::CutEndsLocks);
             let mut fork = forks.then(|| Box::new(keyspace.fork()));
             fork.iter_mut().for_each(|fork| drop(fork.collect_changed_keys(true)));
@@ -522,7 +522,9 @@ fn is_from_client(part: &[u8]) -> bool {
         Ok(
             Entry::Write { .. } | Entry::Split { .. } | Entry::Exec { .. } | Entry::Block { .. } | Entry::Cover { .. },
         ) => true,
-        Ok(Entry::CrossShard { step, .. }) => !matches!(TxnStep::decoded(step), Some(TxnStep::Forget { .. })),
+        Ok(Entry::CrossShard { step, .. }) => {
+            !matches!(TxnStep::decoded(step), Some(TxnStep::Forget { .. } | TxnStep::ForgetVerdict { .. }))
+        }
         _ => false,
     }
 }

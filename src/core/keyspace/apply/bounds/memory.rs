@@ -112,12 +112,18 @@ impl HeldChanges {
     }
 }
 
+/// Whether a command's reply may contain stored values. A script's is judged by its calls.
+#[inline]
+pub fn may_return_values(spec: &CommandSpec, args: Args<'_>) -> bool {
+    let returns_old = spec.id == CommandId::Set && args.from(3).any(|option| option.eq_ignore_ascii_case(b"get"));
+    let returns_values = super::returns_values(spec) || spec.is_blocking() || spec.cost() == Cost::Searches;
+    spec.route != Route::Script && (returns_values || returns_old)
+}
+
 impl Store {
     /// About the most that a command's reply can contain, or zero if it contains no stored values.
     pub(in crate::keyspace) fn reply_bound(&self, database: Database, spec: &CommandSpec, args: Args<'_>) -> u64 {
-        let returns_old = spec.id == CommandId::Set && args.from(3).any(|option| option.eq_ignore_ascii_case(b"get"));
-        let returns_values = super::returns_values(spec) || spec.is_blocking() || spec.cost() == Cost::Searches;
-        if spec.route == Route::Script || !returns_values && !returns_old {
+        if !may_return_values(spec, args) {
             return 0;
         }
         if spec.is_sort() || spec.keys.is_empty() && spec.cost() != Cost::Constant {

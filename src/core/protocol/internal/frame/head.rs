@@ -89,10 +89,12 @@ const GUARDED: u8 = 4;
 const GUARD_BYTES: usize = 8;
 /// Marks a blocking command. Shares its field with the cancel reason.
 const BLOCKS: u8 = 8;
-/// In the same field, these mark a cross-shard request, a `Listen` request and a `Lull` request.
+/// In the same field, these mark a cross-shard request, and the requests `Listen`, `Lull`, `Stage` and `Round`.
 const ACROSS: u8 = 9;
 const LISTENS: u8 = 10;
 const LULLS: u8 = 11;
+const STAGES: u8 = 12;
+const ROUND: u8 = 13;
 const CHECKED_COVER: u8 = READ_CHECKED | FLAG_COVERS;
 
 const fn flag(flag: u8, is_set: bool) -> u8 {
@@ -148,6 +150,14 @@ impl RequestHead {
             }
             RequestKind::Lull => {
                 head[51] |= LULLS << 4;
+                None
+            }
+            RequestKind::Stage => {
+                head[51] |= STAGES << 4;
+                None
+            }
+            RequestKind::Round => {
+                head[51] |= ROUND << 4;
                 None
             }
         };
@@ -257,6 +267,8 @@ fn kind_of(flags: u8, wait: u8, slot: Option<Slot>, named: Option<Named>) -> Opt
             return Some(RequestKind::Read(ReadKind { after_writes, covers, is_checked }));
         }
         (0, LULLS) => return Some(RequestKind::Lull),
+        (0, STAGES) => return Some(RequestKind::Stage),
+        (0, ROUND) => return Some(RequestKind::Round),
         (0, LISTENS) => return slot.map(|_| RequestKind::Listen),
         (FLAG_WRITE | WRITE_TRANSACTION, ACROSS) => {
             let kind = TxnKind { named: named?, is_transaction: flags & FLAG_TRANSACTION != 0 };
@@ -404,6 +416,8 @@ mod tests {
             (read(false, true), [64, 0]),
             (head(RequestKind::Read(ReadKind { is_checked: true, ..ReadKind::default() })), [16, 0]),
             (head(RequestKind::Lull), [0, 0xb0]),
+            (head(RequestKind::Stage), [0, 0xc0]),
+            (head(RequestKind::Round), [0, 0xd0]),
             (write(WriteKind::Command(None)), [1, 0]),
             (RequestHead { resp3: true, level: ReadLevel::Any, ..write(WriteKind::Command(None)) }, [3, 2]),
             (write(WriteKind::Transaction(None)), [9, 0]),

@@ -5,7 +5,7 @@
 
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{ReplicaId, ShardId, Slot, SlotLocation, Term};
+use crate::topology::{ReplicaId, ShardId, Slot, SlotLocation, Term, WriteId};
 
 wire_struct! {
     /// Identifies a lock request. It is unique across all parts of all attempts.
@@ -80,6 +80,16 @@ wire_enum! {
         TurnEnded { seniority: Seniority } = 13,
         /// Participant: the prepare is refused for lack of memory. It had produced answers of this size.
         NoMemory { name: LockName, answer_bytes: u64 } = 14,
+        /// A shard whose part of a round is overdue: send the verdict, or else fence the round. This and later messages need feature
+        /// level 9.
+        AskVerdict { round: WriteId } = 15,
+        Verdict { round: WriteId, verdict: &'a [u8] } = 16,
+        /// The shard has no verdict, and will accept none from the proxy.
+        Fenced { round: WriteId } = 17,
+        /// A shard that keeps old verdicts: which parts have ended?
+        AskEnded = 18,
+        /// All parts with a lower lock number have ended.
+        Ended { below: u64 } = 19,
     }
 }
 

@@ -1,9 +1,10 @@
-//! The log entries of two-phase commit.
+//! The log entries of two-phase commit, and of [rounds](crate::protocol::internal::round).
 
 use super::{LockName, SlotList};
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::round::Settled;
 use crate::protocol::wire::{Wire, wire_enum, wire_struct};
-use crate::topology::{ShardId, Slot};
+use crate::topology::{ShardId, Slot, WriteId};
 
 wire_enum! {
     /// One log entry. An entry that does not match the current state is a no-op.
@@ -20,6 +21,14 @@ wire_enum! {
         /// Coordinator: the commit record of a group. Like `Decide`, but for several [members](DecidedWrite), which commit together or not
         /// at all.
         DecideGroup { attempt: u64, members: &'a [u8], decisions: &'a [u8] } = 4,
+        /// Stores a round's [part](crate::protocol::internal::round::StagedPart) under this lock number, and locks its keys, if all of them
+        /// are free and the round is not fenced. Also drops the settled verdicts. This and the later steps need feature level 9.
+        Stage { lock: u64, settled: Settled, part: &'a [u8] } = 5,
+        /// Executes the chosen items of a round's part, unlocks it, and keeps the verdict. A fenced part runs only if the verdict `counts`.
+        Run { identity: Identity, counts: bool, chosen: &'a [u8], verdict: &'a [u8] } = 6,
+        /// From now on, the shard refuses the round's stage, and a verdict that is not known to count.
+        Fence { round: WriteId } = 7,
+        ForgetVerdict { round: WriteId } = 8,
     }
 }
 

@@ -68,7 +68,8 @@ impl<'a> OfReplica<'a> {
         let remembered = replica.keyspace().map(Keyspace::reply_cache_usage).unwrap_or_default();
         let (status, usage) = (replica.status(now, LogTime(0)), replica.machine().usage());
         let scripts = replica.keyspace().map(Keyspace::script_counts).unwrap_or_default();
-        let locks = replica.keyspace().map(|it| it.ledger().report(status.log_time)).unwrap_or_default();
+        let locks =
+            replica.keyspace().map(|it| replica.txn().lock_reports(it, status.log_time, now)).unwrap_or_default();
         let record = catalog.and_then(|catalog| catalog.shard(replica.shard()));
         let tier = replica.tier_stats().unwrap_or_default();
         let indexes = replica.keyspace().and_then(Keyspace::indexes_report).unwrap_or_default();

@@ -63,6 +63,10 @@ worker_stats! {
         unordered_pipelines: "unordered_pipelines", "Times that a pipeline changed slots without waiting, because it exceeded its order limit; limit 1 is not counted";
         batches: "batches", "Batches of pipelined requests sent to a coordinator";
         batched_requests: "batched_requests", "Requests that committed in a batch";
+        rounds: "rounds", "Rounds, in which several shards lock keys and then execute requests in order";
+        round_requests: "round_requests", "Requests that ran in a round";
+        round_omissions: "round_omissions", "Times that a round left out a request, and the later ones of its connection";
+        round_turns: "round_turns", "Rounds that waited for their turn, because those of other workers kept locking the same keys";
         read_rounds: "read_rounds", "Tries in which the checked reads of a pipeline or transaction were sent together";
         validated_reads: "validated_reads", "Checked reads that were answered";
         lulls: "lulls", "Times that a read over all keys held back new transactions, because they kept changing its result";

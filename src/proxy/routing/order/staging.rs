@@ -1,0 +1,125 @@
+//! Decides which requests of a [batch](super::batch) go into rounds, and what becomes of those that a round leaves out
+//! (docs/internals/rounds.md). The backend forms the rounds, from the batches of all its clients.
+
+use super::batch::can_be_item;
+use super::{PipelineOrder, Stage, UNBATCHED_MAX};
+use crate::protocol::internal::round::can_be_staged;
+use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
+use crate::proxy::clients::RequestKey;
+use crate::proxy::process::{ClientId, OrderLimit};
+use crate::proxy::routing::backend::Backend;
+use crate::proxy::routing::router::Router;
+use crate::topology::gates::ROUNDS_FROM;
+
+/// The most requests of one client in a round, and what a conflict leaves of that at least.
+pub(super) const WINDOW_MAX: usize = 1024;
+const WINDOW_MIN: usize = 8;
+/// A request is sent by itself after so many rounds have left it out.
+const OMISSIONS_MAX: u8 = 3;
+/// After so many such requests, the rest of a batch goes to coordinators.
+const DETOURS_MAX: u8 = 3;
+
+/// Why a round has left out a request, and with it the later ones of its client. The gravest reason comes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Omission {
+    /// The next round may take it.
+    Later,
+    /// The same, and another worker's round has locked one of its keys.
+    Conflict,
+    /// It has to wait for its shard, fail there, or run under limits.
+    Unfit,
+    /// No round takes such a request.
+    NoItem,
+}
+
+/// What a batch does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sequel {
+    Round,
+    /// Its first item goes by itself.
+    Detour,
+    Coordinator,
+}
+
+/// A batch's progress through rounds.
+#[derive(Debug, Default)]
+pub(super) struct Staging {
+    /// Whether the backend has it, in a round or waiting for one.
+    pub is_offered: bool,
+    omissions: u8,
+    detours: u8,
+}
+
+impl Staging {
+    /// Notes the end of a round, and adapts the client's window, so that conflicts waste little.
+    pub fn end_round(&mut self, window: &mut usize, answered: usize, omission: Option<Omission>) -> Sequel {
+        self.is_offered = false;
+        if answered > 0 {
+            self.omissions = 0;
+        }
+        match omission {
+            None => *window = WINDOW_MAX.min(2 * *window),
+            Some(Omission::Later | Omission::Conflict) => {
+                *window = (2 * answered).clamp(WINDOW_MIN, WINDOW_MAX);
+                self.omissions += 1;
+            }
+            Some(Omission::Unfit) => self.omissions = OMISSIONS_MAX,
+            Some(Omission::NoItem) => return Sequel::Coordinator,
+        }
+        if self.omissions < OMISSIONS_MAX {
+            return Sequel::Round;
+        }
+        (self.omissions, self.detours) = (0, self.detours + 1);
+        if self.detours > DETOURS_MAX { Sequel::Coordinator } else { Sequel::Detour }
+    }
+}
+
+impl PipelineOrder {
+    /// The requests that the client offers to the next round.
+    pub fn offered(&self) -> impl Iterator<Item = RequestKey> {
+        self.batch.iter().flat_map(|batch| batch.keys()).take(self.pacer.window)
+    }
+}
+
+/// Whether a client's next batch goes into rounds.
+#[inline]
+pub(super) fn may_stage<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
+    router.may_batch(id)
+        && router.core.clients[id].session.order() == OrderLimit::ALL
+        && router.backend.enabled_level() >= ROUNDS_FROM
+        && router.has_several_shards()
+}
+
+/// Whether a request that has not been accepted yet could be the first of a batch, although it need not wait.
+#[inline(never)]
+pub fn may_begin_round<B: Backend>(router: &Router<B>, id: ClientId, args: Args<'_>) -> bool {
+    let client = &router.core.clients[id];
+    let is_staged = |spec| can_be_item(spec, args) && can_be_staged(spec, args, router.selection(id).database);
+    may_stage(router, id)
+        && client.is_answered()
+        && matches!(client.order.stage, Stage::Comparing | Stage::Waiting)
+        && !client.session.in_multi()
+        && router.backend.resolve(args).is_ok_and(|spec| spec.is_write() && is_staged(spec))
+}
+
+/// Lets a long pipeline at the start of `input` form a batch at once if its second request would wait for the first. That saves a commit.
+#[inline(never)]
+pub fn consider_round<B: Backend>(
+    router: &mut Router<B>,
+    id: ClientId,
+    input: &[u8],
+    (spans, scratch): (&mut Vec<Span>, &mut Vec<u8>),
+) {
+    let (mut rest, mut parser) = (input, RequestParser::default());
+    let mut next_slot = || {
+        let parsed = parser.parse(rest, &router.core.env.settings().request_limits, spans, scratch);
+        let Ok(Parsed::Request { consumed, form }) = parsed else { return None };
+        let args = Args::new(if form == Form::InPlace { &rest[..consumed] } else { scratch }, spans);
+        rest = &rest[consumed..];
+        router.backend.resolve(args).ok()?.slots(args, router.selection(id)).next()
+    };
+    let changes_slot = next_slot().zip(next_slot()).is_some_and(|(first, second)| first != second);
+    if changes_slot && router.has_buffered(id, rest, UNBATCHED_MAX, spans, scratch) {
+        router.core.clients[id].order.stage = Stage::WaitingToBatch;
+    }
+}
