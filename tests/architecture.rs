@@ -743,6 +743,7 @@ const LARGE_LIMITS: &[(&str, &str, &str)] = &[
     ("node/shell/data_dir/snapshots.rs", "BATCH_BYTES", "it lasts for one commit of an arriving snapshot"),
     ("node/tier/budget.rs", "SLACK_BYTES", "fetches of large values need permits, and a short node drops clean records"),
     ("node/txn/coordinator.rs", "DECISION_BYTES_MAX", "it grows only by admitted writes, which stop when the node is short"),
+    ("node/txn/rounds/mod.rs", "PARTS_BYTES_MAX", "it grows only by admitted writes, which stop when the node is short"),
 
     ("node/engine/defragmenter.rs", "WASTE_BYTES_MIN", "no limit on memory"),
     ("node/engine/spools.rs", "SPARE_BYTES", "no limit on memory"),

@@ -186,7 +186,6 @@ fn rows(shards: usize) -> Vec<Row> {
         row("MSET of 10", of_writes(0.6, 0.45), Load { operation: (MSET, 1), depth: 1, ..SETS }),
         row("HSET, then LPUSH", (0.5, 0.3), jobs("HSET job:? data $; LPUSH queue ?")),
         row("LPUSH, then HSET", (0.5, 0.3), jobs("LPUSH queue ?; HSET job:? data $")),
-        row("SET of Zipf keys", (0.35, 0.2), Load { operation: ("SET key:% $", 1), ..SETS }),
         Row {
             loads: [queued, Load { setup: "SELECT 1", ..queued }],
             ..row("1,000 MULTIs, relative to a whole database", (0.3, 0.1), queued)
@@ -232,6 +231,11 @@ pub fn main() -> ExitCode {
         preload(port);
         let is_wanted = |row: &Row| words.is_empty() || words.iter().any(|it| row.name.contains(it));
         rows(count).into_iter().filter(is_wanted).for_each(|row| measure(&row, count, port, &mut table));
+        let contended = row("SET of Zipf keys, 8 workers", (0.35, 0.2), Load { operation: ("SET key:% $", 1), ..SETS });
+        if is_wanted(&contended) {
+            let (_proxy, port) = cluster.add_proxy(8);
+            measure(&contended, count, port, &mut table);
+        }
         crate::resp::Client::connect(port).ask(INDEX);
         rows_over_all_keys().into_iter().filter(is_wanted).for_each(|row| measure(&row, count, port, &mut table));
     }

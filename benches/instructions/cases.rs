@@ -257,7 +257,7 @@ fn applied(of: fn(usize) -> Vec<u8>) -> Work {
 fn reads(of: fn(usize) -> Vec<u8>) -> Work {
     let (keyspace, mut out, mut spans) = (filled(), Vec::with_capacity(4096), Vec::with_capacity(16));
     let requests: Vec<Vec<u8>> = (0..OPERATIONS).map(of).collect();
-    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(2_000), Selection::DEFAULT);
     counted(move || {
         for request in &requests {
             out.clear();

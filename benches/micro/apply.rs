@@ -69,7 +69,7 @@ fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace) {
         requests.push(request);
     }
     let (mut out, mut spans, mut next) = (Vec::new(), Vec::new(), 0);
-    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(2_000), Selection::DEFAULT);
     criterion.bench_function("parse and read GET", |bencher| {
         bencher.iter(|| {
             out.clear();

@@ -71,7 +71,7 @@ fn bench_turns(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, c
 fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, words: &[&[u8]]) {
     let request = request(words);
     let (mut out, mut spans) = (Vec::new(), Vec::new());
-    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(2_000), Selection::DEFAULT);
     criterion.bench_function(name, |bencher| {
         bencher.iter(|| {
             out.clear();

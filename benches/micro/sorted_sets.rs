@@ -57,7 +57,7 @@ fn bench_write(criterion: &mut Criterion, keyspace: &mut Keyspace, name: &str, l
 fn bench_read(criterion: &mut Criterion, keyspace: &Keyspace, name: &str, line: impl Fn(u64) -> String) {
     let requests: Vec<Vec<u8>> = (0..VARIANTS).map(|number| request(&line(number))).collect();
     let (mut out, mut spans, mut turns) = (Vec::new(), Vec::new(), requests.iter().cycle());
-    let at = ReadAt { clock: LogTime(2_000), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(2_000), Selection::DEFAULT);
     criterion.bench_function(name, |bencher| {
         bencher.iter(|| {
             out.clear();

@@ -67,6 +67,14 @@ pub fn binary_of_release() -> String {
     baseline("RELEASE", "0.2.0")
 }
 
+fn proxy(binary: &str, dir: &Path, cores: &str, (port, workers): (u16, usize)) -> Running {
+    let (listen, workers) = (format!("127.0.0.1:{port}"), workers.to_string());
+    let args = ["proxy", "--config", "shards.toml", "--workers", &workers, "--listen", &listen];
+    let proxy = Running::start(cores, &dir.join(format!("proxy-{workers}.log")), binary, &args).expect("a proxy");
+    wait("the proxy", || redis_says(port, &["ping"]).contains("PONG"));
+    proxy
+}
+
 impl Cluster {
     /// `shards`: name, and how many of the nodes have it, the first one after the one of the shard before. Nodes run on `cores`,
     /// the proxy on `proxy_cores`.
@@ -93,12 +101,15 @@ impl Cluster {
         let nodes = (1..=3).map(|number| node(&binary, dir, cores, &args, number)).collect();
         let init = || pontoon(&binary, &["init"], &dir.join("shards.toml")).status.success();
         wait("init", init);
-        let listen = format!("127.0.0.1:{proxy_port}");
-        let proxy_args = ["proxy", "--config", "shards.toml", "--workers", "1", "--listen", &listen];
-        let proxy = Running::start(proxy_cores, &dir.join("proxy.log"), &binary, &proxy_args).expect("a proxy");
-        wait("the proxy", || redis_says(proxy_port, &["ping"]).contains("PONG"));
+        let proxy = proxy(&binary, dir, proxy_cores, (proxy_port, 1));
         let (dir, cores) = (dir.to_owned(), cores.to_owned());
         Self { binary, dir, cores, args, nodes, node_ports, proxy, proxy_port }
+    }
+
+    /// Starts a further proxy, and returns its port too.
+    pub fn add_proxy(&self, workers: usize) -> (Running, u16) {
+        let port = free_port();
+        (proxy(&self.binary, &self.dir, "", (port, workers)), port)
     }
 
     /// Starts a node again that was stopped.

@@ -125,7 +125,7 @@ impl Replay {
             assert_eq!(applied, Applied::Reply);
             return out;
         }
-        let at = ReadAt { clock: time, resp3, selection };
+        let at = ReadAt { clock: time, resp3, selection, is_weak: false };
         loop {
             let read;
             if self.is_cold() {

@@ -333,7 +333,7 @@ fn ask_in(world: &World, database: u8, words: &[&str]) -> Reply {
     let (body, mut spans, mut out) = (command(words), Vec::new(), Vec::new());
     parse_array(&body, &mut spans).expect("a request");
     let clock = replica.status(now, wall).log_time;
-    let read = tiering::read(keyspace, Args::new(&body, &spans), ReadAt { clock, resp3: false, selection }, &mut out);
+    let read = tiering::read(keyspace, Args::new(&body, &spans), ReadAt::new(clock, selection), &mut out);
     if read == Read::Unsettled {
         // The key has expired, but log time has not reached its expiry yet.
         return Reply::Nil;

@@ -91,6 +91,15 @@ pub struct ReadAt {
     pub resp3: bool,
     /// The client's database.
     pub selection: Selection,
+    /// Whether its read level is below `strong`, so that it ignores the key locks of rounds.
+    pub is_weak: bool,
+}
+
+impl ReadAt {
+    /// A `strong` read in RESP2.
+    pub const fn new(clock: LogTime, selection: Selection) -> Self {
+        Self { clock, resp3: false, selection, is_weak: false }
+    }
 }
 
 /// Who reads, and what the read may take.

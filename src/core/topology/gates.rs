@@ -52,6 +52,8 @@ gates! {
         CHECKED_READS_FROM,
         /// Proxies send pipelines and commands over several shards in rounds.
         ROUNDS_FROM,
+        /// The tables of databases other than the first count against the limit on data.
+        COUNTED_TABLES_FROM,
     }
 }
 

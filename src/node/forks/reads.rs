@@ -329,7 +329,7 @@ mod tests {
             covers: false,
             is_checked: false,
             after_writes: false,
-            at: ReadAt { clock: time, resp3: false, selection },
+            at: ReadAt::new(time, selection),
             state,
             index: LogIndex(1),
         }

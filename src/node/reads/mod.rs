@@ -41,6 +41,8 @@ pub struct WaitingRead {
     pub request: Vec<u8>,
     pub resp3: bool,
     pub selection: Selection,
+    /// Whether its read level is below `strong`.
+    pub is_weak: bool,
     /// Whether the read is over all keys. If so, `request` starts with the slots that it must cover.
     pub covers: bool,
     /// The slot of its first key, with the epoch that its proxy knows, if any.
@@ -311,6 +313,7 @@ mod tests {
             since: None,
             selection: Selection::DEFAULT,
             resp3: false,
+            is_weak: false,
             covers: false,
             at: None,
             after_writes: false,

@@ -18,7 +18,7 @@ use crate::node::txn::{
 };
 use crate::protocol::command::{Route, resolve};
 use crate::protocol::internal::coverage;
-use crate::protocol::internal::frame::{RefusalReason, RequestHead};
+use crate::protocol::internal::frame::{ReadLevel, RefusalReason, RequestHead};
 use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::lull::LullRequest;
 use crate::protocol::internal::request_body::RequestBody;
@@ -342,5 +342,8 @@ fn accesses_of(head: &RequestHead, body: &[u8], has_key_locks: bool, spans: &mut
         | RequestKind::Round => return None,
     };
     body.put_accesses(head.selection, writes, spans, &mut accesses);
+    if !writes && head.level != ReadLevel::Strong {
+        accesses.iter_mut().for_each(|access| *access = KeyLock::of_no_key(access.slot()));
+    }
     Some(accesses)
 }

@@ -138,7 +138,7 @@ fn offered(keyspace: &Keyspace, selection: Selection, clock: LogTime, read: &[u8
         return keyspace.items_of(selection.database, args.get(1)).map_or(0, |items| items.max(1) as usize);
     }
     let clock = if is_of_tasks(read) { clock } else { keyspace.log_time() };
-    match keyspace.read(args, ReadAt { clock, resp3: false, selection }, &mut reply) {
+    match keyspace.read(args, ReadAt::new(clock, selection), &mut reply) {
         Read::Answered if is_of_tasks(read) => integer(&reply).map_or(0, |ready| ready as usize),
         Read::Answered if is_null(&reply) => 0,
         _ => usize::MAX,

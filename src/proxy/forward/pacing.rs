@@ -5,7 +5,7 @@ use super::{RaftShards, Request, Requests};
 use crate::protocol::deadlines;
 use crate::proxy::clients::{Answer, Client, RequestKey, State};
 use crate::proxy::forward::Core;
-use crate::proxy::process::ShardIndex;
+use crate::proxy::process::{NodeIndex, ShardIndex};
 
 /// For a client whose window is overfull, whether its next request for a shard is among the oldest ones. Replies are sent in order, so
 /// only those are worth dispatching.
@@ -39,16 +39,21 @@ impl RaftShards {
         request.deadline.follow(*queue.progress(), request.accepted_at, timeout);
     }
 
-    /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
-    fn note_slow_commands(&mut self, core: &mut Core, key: RequestKey) {
-        let (request, routing, now) = (&core.requests[key], &self.nodes.routing, core.env.now());
-        let in_flight = (request.state == State::InFlight).then_some(request.backend.node);
+    /// Whether a live replica is busy with slow commands that a request to this shard, which may be at a node, has to wait for.
+    pub(super) fn is_delayed(&self, shard: ShardIndex, in_flight: Option<NodeIndex>) -> bool {
+        let routing = &self.nodes.routing;
         // A new leader takes no requests until it has applied its predecessor's entries.
-        let leader = routing.leader_node(request.shard);
+        let leader = routing.leader_node(shard);
         let is_awaited =
             |node| routing.node(node).up && (leader.is_none_or(|it| it == node) || in_flight == Some(node));
-        let is_delayed = routing.shard(request.shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node));
-        if is_delayed && request.backend.previous_in_queue.some().is_none() {
+        routing.shard(shard).replicas.iter().any(|it| it.delayed && is_awaited(it.node))
+    }
+
+    /// Counts it as progress if the first request of a queue waits for a live replica that is busy with slow commands.
+    fn note_slow_commands(&mut self, core: &mut Core, key: RequestKey) {
+        let (request, now) = (&core.requests[key], core.env.now());
+        let in_flight = (request.state == State::InFlight).then_some(request.backend.node);
+        if self.is_delayed(request.shard, in_flight) && request.backend.previous_in_queue.some().is_none() {
             let queues = core.clients[request.client].backend.queues.iter_mut();
             let behind = queues.filter(|queue| queue.shard() == request.shard || request.backend.holds);
             behind.for_each(|queue| queue.progress().note_congestion(request.accepted_at, now));

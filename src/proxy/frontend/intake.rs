@@ -17,7 +17,7 @@ use crate::proxy::clients::{
     count_for_user, room_behind,
 };
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, Mark, UsersSource, Window};
-use crate::proxy::routing::{consider_round, keep_turn, may_begin_round, must_read_first};
+use crate::proxy::routing::{keep_turn, measure_for, must_read_first};
 
 /// The parser's scratch buffers, shared by all clients.
 #[derive(Debug, Default)]
@@ -340,14 +340,8 @@ impl<B: BackendFeatures> Frontend<B> {
                 Ok(Parsed::Request { consumed, form }) => {
                     let bytes = if form == Form::InPlace { &rest[..consumed] } else { &scratch };
                     let begins_pipeline = parsed == 0 && consumed < rest.len() && !is_measured && !lacks_login;
-                    if begins_pipeline && self.router.may_begin_run(id, Args::new(bytes, &spans)) {
-                        self.router.consider_run(id, rest, &mut spans, &mut scratch);
-                        is_measured = true;
-                        continue;
-                    }
-                    if B::COORDINATES && begins_pipeline && may_begin_round(&self.router, id, Args::new(bytes, &spans))
-                    {
-                        consider_round(&mut self.router, id, rest, (&mut spans, &mut scratch));
+                    if begins_pipeline && let Some(measure) = measure_for(&self.router, id, Args::new(bytes, &spans)) {
+                        measure(&mut self.router, id, rest, &mut spans, &mut scratch);
                         is_measured = true;
                         continue;
                     }

@@ -118,6 +118,8 @@ fn the_locks_of_a_lost_shard_are_shown_and_ended() {
     std::thread::scope(|scope| {
         let _stop = Stop(&stopped);
         for mut client in [cluster.connect(), cluster.connect()] {
+            // Without rounds, which have no coordinator.
+            ask::<()>(&mut client, "CLIENT ORDER 4");
             let (a, b, stopped) = (&a, &b, &stopped);
             scope.spawn(move || while !stopped.load(Relaxed) && transfer(&mut client, a, b).is_ok() {});
         }

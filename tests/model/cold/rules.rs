@@ -9,7 +9,7 @@ use super::disk::{IS_BROKEN, PART_READS, READS};
 use super::replica::{Habit, PART_BYTES, Replica};
 use super::twins::{eval, request_of, snapshot, words};
 
-const AT: ReadAt = ReadAt { clock: LogTime(1), resp3: false, selection: Selection::DEFAULT };
+const AT: ReadAt = ReadAt::new(LogTime(1), Selection::DEFAULT);
 
 fn write(request: &[u8]) -> Entry<'_> {
     Entry::Write { time: LogTime(1), seed: 0, resp3: false, identity: None, seen: 0, selection: AT.selection, request }

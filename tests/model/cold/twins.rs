@@ -159,7 +159,7 @@ impl Twins {
         }
         loop {
             let (read, reply) = self.agree(&request.escape_ascii().to_string(), |replica| {
-                let (read, reply) = replica.read(args, ReadAt { clock: time, resp3, selection });
+                let (read, reply) = replica.read(args, ReadAt { clock: time, resp3, selection, is_weak: false });
                 (read, reply.escape_ascii().to_string())
             });
             if read != Read::Unsettled {

@@ -182,7 +182,7 @@ fn module_payloads() {
     let mut dumped = Vec::new();
     let (request, mut spans) = (request("DUMP {t}f"), Vec::new());
     parse_array(&request, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(1), Selection::DEFAULT);
     filled_keyspace().read(Args::new(&request, &spans), at, &mut dumped);
     let filter = rdb::unseal(bulk(&dumped).unwrap()).unwrap().to_vec();
     fuzz("module_payload", targets::module_payload, &[as_text, as_cbor, filter]);

@@ -216,7 +216,7 @@ impl OneKey {
                 Entry::Write { time, seed: 0, resp3: false, identity: None, seen: u64::MAX, selection, request };
             self.0.apply(&entry, &mut reply).unwrap();
         } else {
-            self.0.read(args, ReadAt { clock: time, selection, resp3: false }, &mut reply);
+            self.0.read(args, ReadAt::new(time, selection), &mut reply);
         }
         assert!(!reply.is_empty());
         reply

@@ -33,6 +33,22 @@ fn allocated_bytes() -> u64 {
     read(c"thread.allocated").wrapping_sub(read(c"thread.deallocated"))
 }
 
+#[test]
+fn long_values_and_the_tables_of_a_spread_database_are_counted() {
+    for (database, keys, value_bytes) in [(0, 20, 16_000), (0, 5, 1_100_000), (1, 3000, 20)] {
+        let mut shard = Shard::new();
+        let sets = Vec::from_iter((0..keys).map(|number| format!("SET {number} {} EX 99", "x".repeat(value_bytes))));
+        // The first key of a slot allocates what is part of a node's fixed overhead.
+        (0..keys).for_each(|number| drop(shard.run(&words(&format!("SET {{{number}}} 1 EX 9")))));
+        shard.select_spread(database);
+        let before = (shard.footprint(), allocated_bytes());
+        sets.iter().for_each(|set| drop(shard.run(&words(set))));
+        shard.drop_garbage();
+        let percent = 100 * (shard.footprint() - before.0) / allocated_bytes().wrapping_sub(before.1);
+        assert!((90..=110).contains(&percent), "{percent}% for {value_bytes} bytes in database {database}");
+    }
+}
+
 struct History {
     shard: Shard,
     shape: Shape,

@@ -14,12 +14,11 @@ use pontoon::protocol::internal::txn::{LockName, SlotList, TxnStep};
 use pontoon::protocol::resp::request::{Args, parse_array, write_array};
 use pontoon::protocol::script::{CallHead, Sha};
 use pontoon::protocol::wire::Wire;
-use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, SessionId, ShardId, Slot, Term, WriteId};
+use pontoon::topology::{Epoch, Level, LogIndex, LogTime, Selection, SessionId, ShardId, Slot, Spread, Term, WriteId};
 
 pub type Command = Vec<Vec<u8>>;
 
 const TIME: LogTime = LogTime(1000);
-const SELECTION: Selection = Selection::DEFAULT;
 
 pub fn words(line: &str) -> Command {
     line.split(' ').map(Vec::from).collect()
@@ -88,6 +87,7 @@ impl Outcome {
 pub struct Shard {
     keyspace: Keyspace,
     sequence: u64,
+    selection: Selection,
 }
 
 impl Shard {
@@ -100,12 +100,17 @@ impl Shard {
         Slot::all().for_each(|slot| keyspace.own(slot, Epoch(1)));
         keyspace.rise(level);
         keyspace.apply(&Entry::Tick { time: TIME }, &mut Vec::new()).unwrap();
-        Self { keyspace, sequence: 0 }
+        Self { keyspace, sequence: 0, selection: Selection::DEFAULT }
     }
 
     /// A copy that shares all values, so that its first change of each may copy it.
     pub fn copy(&self) -> Self {
-        Self { keyspace: self.keyspace.fork(), sequence: self.sequence }
+        Self { keyspace: self.keyspace.fork(), ..*self }
+    }
+
+    /// Sends the further requests to this database, with all databases spread.
+    pub const fn select_spread(&mut self, number: u8) {
+        self.selection = Spread::ALL.selection(number);
     }
 
     pub fn freeze(&self) -> Frozen {
@@ -165,7 +170,7 @@ impl Shard {
             identity: self.next_identity(),
             link: WaiterLink(1),
             seen: 0,
-            selection: SELECTION,
+            selection: self.selection,
             request,
         };
         self.measure(request.len(), |keyspace, out| keyspace.apply_blocking(&entry, out).unwrap())
@@ -197,7 +202,7 @@ impl Shard {
         let mut spans = Vec::new();
         parse_array(&request, &mut spans).unwrap();
         self.measure(request.len(), |keyspace, out| {
-            let at = ReadAt { clock: TIME, resp3: false, selection: SELECTION };
+            let at = ReadAt::new(TIME, self.selection);
             assert_eq!(keyspace.read(Args::new(&request, &spans), at, out), Read::Answered);
             Applied::Reply
         })
@@ -236,7 +241,7 @@ impl Shard {
         let start = ExecutionStart {
             body: body.into(),
             is_transaction: true,
-            selection: SELECTION,
+            selection: self.selection,
             resp3: false,
             slots,
             seed: 0,
@@ -269,11 +274,11 @@ impl Shard {
 }
 
 const fn write_entry(request: &[u8], identity: Option<Identity>) -> Entry<'_> {
-    Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: SELECTION, request }
+    Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: self.selection, request }
 }
 
 const fn exec_entry(body: &[u8], identity: Option<Identity>) -> Entry<'_> {
-    Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: SELECTION, body }
+    Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: self.selection, body }
 }
 
 /// Does what the coordinator and the participants do, and returns the reply.

@@ -192,7 +192,8 @@ fn deliver(story: &mut Story, decision: &Decision) {
         .engines()
         .post(to, move |it| it.engine.peer_cross_shard(&message, it.now, it.wall, it.answers));
     story.until("the decision is applied", |it| {
-        !replica(&it.world, node, to).unwrap().keyspace().unwrap().ledger().locks().contains_key(&lock)
+        let ledger = replica(&it.world, node, to).unwrap().keyspace().unwrap().ledger();
+        !ledger.locks().contains_key(&lock) && !ledger.rounds().parts().contains_key(&lock)
     });
 }
 
@@ -222,14 +223,15 @@ fn replace(world: &mut World, lost: ShardId, salvaged: &Salvaged) {
     }
 }
 
-#[test]
-fn a_shard_is_lost_at_every_step_of_a_transaction() {
+/// Returns the kinds of recovery that there were.
+fn lose_a_shard_at_every_step(order_limit: &str) -> Vec<&'static str> {
     let mut outcomes = BTreeMap::<_, u32>::new();
     let stride = sampled_or(2, 1);
     for (number, loss) in Loss::all().enumerate() {
         // A step is an entry that one of the six replicas logs or applies. In a sample, the two losses of a shard take turns.
         for steps in (0..).skip(number % stride).step_by(stride) {
             let mut run = Run::start(1, &[&SHARDS]);
+            run.story.ask(run.counters[0].stream, &format!("CLIENT ORDER {order_limit}"));
             run.work(1, 200_000, |_| false);
             let progress = |world: &World| -> u64 {
                 let replicas = world.members.iter().flat_map(|it| &it.running).flat_map(|it| it.replicas());
@@ -245,7 +247,18 @@ fn a_shard_is_lost_at_every_step_of_a_transaction() {
         }
     }
     println!("{outcomes:?}");
-    assert_eq!(Vec::from_iter(outcomes.into_keys()), ["aborted a transaction", "finished a transaction", "plain"]);
+    outcomes.into_keys().collect()
+}
+
+#[test]
+fn a_shard_is_lost_at_every_step_of_a_transaction() {
+    assert_eq!(lose_a_shard_at_every_step("4"), ["aborted a transaction", "finished a transaction", "plain"]);
+}
+
+#[test]
+fn a_shard_is_lost_at_every_step_of_a_round() {
+    let outcomes = lose_a_shard_at_every_step("all");
+    assert!(outcomes.contains(&"aborted a transaction") && outcomes.contains(&"plain"), "{outcomes:?}");
 }
 
 #[test]

@@ -246,7 +246,7 @@ impl Connection {
 fn length_while_held(world: &World, key: &str, mark: &str) -> Option<usize> {
     let (request, mut spans) = (command(&["XLEN", key]), Vec::new());
     parse_array(&request, &mut spans).expect("a request");
-    let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
+    let at = ReadAt::new(LogTime(0), Selection::DEFAULT);
     let running = world.members.iter().filter_map(|member| member.running.as_ref());
     running.flat_map(|running| running.replicas()).find_map(|replica| {
         let keyspace = replica.keyspace().filter(|it| it.is_awaited(at.selection.database, mark.as_bytes()))?;

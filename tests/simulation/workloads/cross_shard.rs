@@ -184,7 +184,7 @@ pub fn look(key: &Key, ask: &dyn Fn(&[&str]) -> Reply) -> Reply {
 pub fn is_over(world: &World) -> bool {
     let replicas = world.members.iter().flat_map(|member| &member.running).flat_map(|running| running.replicas());
     let mut ledgers = replicas.filter_map(|replica| Some(replica.keyspace()?.ledger()));
-    ledgers.all(|ledger| ledger.locks().is_empty() && ledger.decisions().is_empty())
+    ledgers.all(|ledger| ledger.oldest_lock().is_none() && ledger.decisions().is_empty())
 }
 
 /// Requests that the nodes which run have decided as coordinators, and how many of them were in groups.

@@ -134,7 +134,8 @@ fn excuse_own_traffic(
     let explains = |end: &NodeName, strikes: StrikesReport| {
         let bursts = || health.get(end).into_iter().flat_map(|it| it.links.values()).map(|it| it.burst_bytes);
         // Only some clock messages meet a burst, so one of two equal links may get its first strikes earlier.
-        let is_outdone = strikes.count > BAD_STRIKES && bursts().all(|bytes| bytes - bytes / 4 <= undelayed_bytes);
+        // Of a steady stream of bursts, most samples may have two and only the largest three.
+        let is_outdone = strikes.count > BAD_STRIKES && bursts().all(|bytes| bytes - bytes / 3 <= undelayed_bytes);
         !is_outdone && bursts().sum::<u64>() >= BURST_BYTES_MIN.max(strikes.delay_ms.saturating_mul(BYTES_PER_MS_MIN))
     };
     for (node, peers) in links {

@@ -80,7 +80,7 @@ mod tests {
     fn is_unchanged(keyspace: &Keyspace, line: &str, clock_ms: u64, since: u64) -> bool {
         let (request, mut spans) = (request_of(&Vec::from_iter(line.split(' ').map(str::as_bytes))), Vec::new());
         parse_array(&request, &mut spans).unwrap();
-        let at = ReadAt { clock: LogTime(clock_ms), resp3: false, selection: Selection::DEFAULT };
+        let at = ReadAt::new(LogTime(clock_ms), Selection::DEFAULT);
         is_unchanged_since(keyspace, Args::new(&request, &spans), at, LogIndex(since))
     }
 

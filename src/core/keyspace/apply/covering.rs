@@ -177,7 +177,7 @@ impl Apply<'_> {
         }
         let Ok(flush @ (CommandId::FlushAll | CommandId::FlushDb)) = command else {
             // A logged read sees the state at this log position.
-            let at = ReadAt { clock: self.log_time(), resp3, selection };
+            let at = ReadAt { clock: self.log_time(), resp3, selection, is_weak: false };
             // At the first feature level, the reply size was unlimited.
             let most = if self.level().is_first() { usize::MAX } else { self.written_reply_bytes_max() };
             self.read_covering_within(most, &covered, args, at, Estimates::Omitted, out);
@@ -236,8 +236,7 @@ mod tests {
         let (mut request, mut spans) = (Vec::new(), Vec::new());
         write_array(&mut request, [&b"KEYS"[..], b"*"].into_iter());
         parse_array(&request, &mut spans).unwrap();
-        let (all, at) =
-            (SlotRuns::of(Slot::all()), ReadAt { clock: LogTime(1), selection: Selection::DEFAULT, resp3: false });
+        let (all, at) = (SlotRuns::of(Slot::all()), ReadAt::new(LogTime(1), Selection::DEFAULT));
         let reply_within = |most| {
             let mut out = Vec::new();
             keyspace.read_covering_within(most, &all, Args::new(&request, &spans), at, Estimates::Allowed, &mut out);

@@ -164,7 +164,7 @@ impl Keyspace {
     ) -> Result<Read, usize> {
         let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
         let caller = Caller { is_script, ..Caller::CURRENT };
-        if let Some(slot) = self.foreign_slot(spec, args, at.selection, caller.seen) {
+        if let Some(slot) = self.foreign_slot_of_read(spec, args, at) {
             return Ok(Read::NotOwner(slot));
         }
         let key_at = |position| FullKey::new(at.selection.database, args.get(position));
@@ -204,6 +204,22 @@ impl Keyspace {
         {
             return Some(slot);
         }
+        self.closed_slot(spec, args, selection, seen)
+    }
+
+    #[inline(always)]
+    pub(super) fn foreign_slot_of_read(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt) -> Option<Slot> {
+        if self.ledger.rounds().has_parts()
+            && !at.is_weak
+            && let Some(slot) = rounds::locked_slot_of(self, spec, args, at.selection)
+        {
+            return Some(slot);
+        }
+        self.closed_slot(spec, args, at.selection, Caller::CURRENT.seen)
+    }
+
+    #[inline(always)]
+    fn closed_slot(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection, seen: u64) -> Option<Slot> {
         match spec.single_slot(args, selection.database) {
             Some(slot) => (!self.admits(slot, seen)).then_some(slot),
             None => self.foreign_slot_of_several(spec, args, selection, seen),
@@ -472,7 +488,7 @@ impl Apply<'_> {
                 return Applied::Reply;
             }
             // A logged read sees exactly the state at its log position, so its clock is log time.
-            let at = ReadAt { clock: now, resp3, selection };
+            let at = ReadAt { clock: now, resp3, selection, is_weak: false };
             self.entry.omitted_bytes +=
                 self.state.answer(spec, args, at, (caller, self.work_left()), Some(seed), reply);
             self.pass_failpoint(args);

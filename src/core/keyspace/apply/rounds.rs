@@ -80,7 +80,9 @@ impl Apply<'_> {
         run_items(self, part.contents(), chosen, out);
         memory_hook::before_copy(&out[start..]);
         self.cache_outcome(round, CachedAnswer::Reply(Reply::of_write(&out[start..], self.ceiling())));
-        if part.contents().others().next().is_some() && !planted::is(Bug::VerdictForgottenEarly) {
+        // A recovery tells each shard only its own items. Another shard would take that for a verdict without any of its items.
+        if !verdict.is_empty() && part.contents().others().next().is_some() && !planted::is(Bug::VerdictForgottenEarly)
+        {
             self.state.ledger.rounds.add_verdict(round, verdict);
         }
         Applied::Reply
@@ -180,11 +182,13 @@ pub fn review_part(
     let soon = LogTime(clock.get() + EXPIRY_MARGIN_MS);
     let (mut spans, mut locks, mut reply_bytes) = (Vec::new(), part.locks(), 0);
     // A command may return what an earlier one has stored.
-    let mut written = ByTarget::<u64>::default();
+    let (mut written, mut own_locks) = (ByTarget::<u64>::default(), Vec::new());
     for item in part.items() {
         let (spec, args) = command_of(item.request, &mut spans).expect("the leader has checked it");
         let (database, mut added_bytes) = (item.selection.database, 0);
-        for lock in locks.by_ref().take(spec.key_positions(args).count()) {
+        own_locks.clear();
+        own_locks.extend(locks.by_ref().take(spec.key_positions(args).count()));
+        for lock in &own_locks {
             added_bytes += written.get(&lock.target()).copied().unwrap_or(0);
             if lock.writes() {
                 *written.entry(lock.target()).or_default() += item.request.len() as u64;
@@ -216,6 +220,10 @@ pub fn review_part(
             *receipt = Receipt::Later;
         } else {
             reply_bytes += bytes;
+            // A command such as `LMOVE` stores what it returns under another key.
+            for lock in own_locks.iter().skip(1).filter(|lock| lock.writes()) {
+                *written.entry(lock.target()).or_default() += bytes;
+            }
         }
     }
 }

@@ -3,7 +3,15 @@
 /// The counts in front of the contents of an `Arc`.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
 
-/// The size that jemalloc allocates for so many bytes: a multiple of 16, with four sizes for each doubling.
+const PAGE_BYTES: usize = 4096;
+
+/// What jemalloc allocates for so many bytes: their size class, or whole pages once the classes are further apart than that.
+#[inline]
+pub const fn of_bytes(bytes: usize) -> u64 {
+    (if bytes <= 8 * PAGE_BYTES { size_class(bytes) } else { bytes.next_multiple_of(PAGE_BYTES) }) as u64
+}
+
+/// The next multiple of 16 in a series with four sizes for each doubling. Buffers that grow in these steps waste no memory.
 #[inline]
 pub const fn size_class(bytes: usize) -> usize {
     let step_mask = (1 << ((bytes.saturating_sub(1) | 64).ilog2() - 2)) - 1;
@@ -20,16 +28,16 @@ pub const fn of_arc<T>() -> u64 {
 
 #[inline]
 pub const fn of_slice<T>(items: &[T]) -> u64 {
-    size_class(size_of_val(items)) as u64
+    of_bytes(size_of_val(items))
 }
 
 pub const fn of_shared_bytes(len: usize) -> u64 {
-    size_class(ARC_BYTES + len) as u64
+    of_bytes(ARC_BYTES + len)
 }
 
 #[inline]
 pub const fn of_vector<T>(items: &Vec<T>) -> u64 {
-    size_class(items.capacity() * size_of::<T>()) as u64
+    of_bytes(items.capacity() * size_of::<T>())
 }
 
 /// A copy with the same footprint.

@@ -49,7 +49,7 @@ fn is_slow_write(keyspace: &Keyspace, line: &str) -> bool {
 
 #[test]
 fn a_read_of_a_large_value_is_slow_and_has_the_same_reply_on_a_fork() {
-    let (keyspace, at) = (large(), ReadAt { clock: LogTime(2), selection: Selection::DEFAULT, resp3: false });
+    let (keyspace, at) = (large(), ReadAt::new(LogTime(2), Selection::DEFAULT));
     let quick = "GET t,LRANGE l 0 9,HGET h 1,ZRANGE z 0 9,SCARD s".split(',').map(|line| (line, false));
     for (line, is_slow) in READS.split(',').map(|line| (line, true)).chain(quick) {
         let (request, mut spans, mut replies) = (encoded(line), Vec::new(), [Vec::new(), Vec::new()]);
@@ -233,7 +233,7 @@ fn a_slow_script_leaves_no_trace_in_place_and_has_the_same_effect_on_a_fork() {
         if !is_write {
             let (request, mut spans) = (call(work, true), Vec::new());
             parse_array(&request, &mut spans).unwrap();
-            let at = ReadAt { clock: LogTime(2), selection: Selection::DEFAULT, resp3: false };
+            let at = ReadAt::new(LogTime(2), Selection::DEFAULT);
             let read = twin.read_unless_slow(Args::new(&request, &spans), at, THRESHOLD, &mut Vec::new());
             assert_eq!(read, Some(if is_slow { Read::Missed } else { Read::Answered }), "{work}");
         }

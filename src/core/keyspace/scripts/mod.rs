@@ -474,7 +474,7 @@ impl Apply<'_> {
                 reply.end(errors::WRITTEN_REPLY_TOO_LONG);
                 done
             } else {
-                let at = ReadAt { clock: apply.log_time(), resp3, selection: apply.scope.selection };
+                let at = ReadAt { clock: apply.log_time(), resp3, selection: apply.scope.selection, is_weak: false };
                 apply.apply_call(args, seed, at, is_queued, out)
             };
             done.unwrap_or_else(|error| error.write(out));

@@ -80,7 +80,7 @@ pub(super) fn exec(keyspace: &mut Keyspace, requests: &[Vec<u8>]) -> String {
 pub(super) fn ask(keyspace: &Keyspace, clock: u64, request: &[u8]) -> (Read, Vec<u8>) {
     let (mut spans, mut out) = (Vec::new(), Vec::new());
     parse_array(request, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(clock), resp3: false, selection: Selection::DEFAULT };
+    let at = ReadAt::new(LogTime(clock), Selection::DEFAULT);
     (keyspace.read(Args::new(request, &spans), at, &mut out), out)
 }
 

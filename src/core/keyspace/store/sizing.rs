@@ -13,9 +13,14 @@ use std::sync::Weak;
 use super::Store;
 use super::record::Record;
 use super::slot_data::SlotData;
+use super::table::Table;
 use crate::keyspace::value::Value;
 use crate::topology::Level;
+use crate::topology::gates::COUNTED_TABLES_FROM;
 use crate::topology::history::FOOTPRINTS_FROM;
+
+/// A table, with the directories and first chunks of its indexes. A spread database has one in each slot.
+const TABLE_BYTES: u64 = size_of::<Table>() as u64 + 192;
 
 /// What a replica's node tells its state. It is not replicated.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +45,14 @@ impl Store {
         if self.is_tiered() || self.view.is_some() {
             return self.slots.iter().flatten().map(|data| data.footprint()).sum();
         }
-        self.totals.footprint + self.totals.usage.keys * self.sizing.padding_bytes
+        self.totals.footprint + self.overhead_bytes(self.totals.usage.keys, self.totals.other_tables)
+    }
+
+    /// What so many keys take beyond their records, if so many of their tables are not part of a slot's own data.
+    #[inline]
+    fn overhead_bytes(&self, keys: u64, other_tables: u64) -> u64 {
+        let counts_tables = other_tables > 0 && self.level().max(self.sizing.level) >= COUNTED_TABLES_FROM;
+        keys * self.sizing.padding_bytes + if counts_tables { other_tables * TABLE_BYTES } else { 0 }
     }
 
     #[inline]
@@ -49,7 +61,11 @@ impl Store {
     }
 
     pub(in crate::keyspace) fn counted_bytes_of_slot(&self, data: &SlotData) -> u64 {
-        if self.counts_footprints() { data.footprint() + data.keys() * self.sizing.padding_bytes } else { data.bytes() }
+        if !self.counts_footprints() {
+            return data.bytes();
+        }
+        let other_tables = data.tables().filter(|(database, _)| !database.is_first()).count();
+        data.footprint() + self.overhead_bytes(data.keys(), other_tables as u64)
     }
 
     pub(in crate::keyspace) fn counted_bytes_of(&self, record: &Record) -> u64 {

@@ -313,6 +313,9 @@ impl SlotData {
         let record = self.tables.of(key.database).remove(position, key.bytes)?;
         self.version += 1;
         self.note_removal(key.database, &record, removal);
+        if !key.database.is_first() {
+            self.tables.free_unused();
+        }
         Some(record)
     }
 
@@ -410,6 +413,12 @@ impl Tables {
         });
         &mut self.others[at].1
     }
+
+    /// An empty table is not counted, so it must not take memory.
+    fn free_unused(&mut self) {
+        self.others.retain(|(_, table)| !table.is_unused());
+        self.others.shrink_to_fit();
+    }
 }
 
 #[cfg(test)]
@@ -481,6 +490,15 @@ mod tests {
             "all fields are expired"
         );
         assert_eq!(slot.sums(Database::FIRST), Sums::default());
+    }
+
+    #[test]
+    fn a_table_is_freed_with_its_last_key() {
+        let mut slot = SlotData::new(Epoch(1));
+        let keys = [&b"a"[..], b"b"].map(|name| FullKey::new(Database::HIDDEN, name));
+        keys.iter().for_each(|key| drop(slot.put(HashPosition(1), *key, text(b"1"), None, 0)));
+        let tables_left = keys.map(|key| slot.remove(HashPosition(1), key).map(|_| slot.tables.others.capacity()));
+        assert_eq!(tables_left, [Some(1), Some(0)]);
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub struct Totals {
     pub usage: Usage,
     /// The sum of all footprints, if no table is stored.
     pub footprint: u64,
+    /// The number of tables that have keys, in all databases except the first.
+    pub other_tables: u64,
     pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
@@ -52,6 +54,7 @@ impl Default for Totals {
         Self {
             usage: Usage::default(),
             footprint: 0,
+            other_tables: 0,
             owned: SlotSet::default(),
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
@@ -88,6 +91,7 @@ impl Totals {
         self.footprint = self.footprint.wrapping_sub(before.footprint).wrapping_add(after.footprint);
         if !database.is_first() {
             let counts = &mut self.others[usize::from(database.byte())];
+            self.other_tables = self.other_tables - u64::from(before.keys > 0) + u64::from(after.keys > 0);
             counts.all = counts.all - before.keys + after.keys;
             counts.expiring = counts.expiring - before.expiring + after.expiring;
         }

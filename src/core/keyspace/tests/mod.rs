@@ -89,7 +89,7 @@ pub fn apply(keyspace: &mut Keyspace, time: u64, line: &str) -> String {
 pub fn try_read(keyspace: &Keyspace, clock: u64, line: &str) -> (Read, String) {
     let (bytes, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&bytes, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(clock), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(LogTime(clock), Selection::DEFAULT);
     let read = keyspace.read(Args::new(&bytes, &spans), at, &mut out);
     (read, String::from_utf8(out).unwrap())
 }

@@ -10,6 +10,7 @@
 
 use super::DiskView;
 use crate::keyspace::call::replace::SWAPPED_KEYS_MAX;
+use crate::keyspace::context::ReadAt;
 use crate::keyspace::entry::Victim;
 use crate::keyspace::store::address::Address;
 use crate::keyspace::store::cold::Depth;
@@ -334,8 +335,8 @@ impl DiskView<&Keyspace> {
     }
 
     /// The first slot of a read that is not served here, if any.
-    pub fn foreign_slot_of(&self, args: Args<'_>, selection: Selection) -> Option<Slot> {
-        self.keyspace.foreign_slot(resolve(args).ok()?, args, selection, u64::MAX)
+    pub fn foreign_slot_of(&self, args: Args<'_>, at: ReadAt) -> Option<Slot> {
+        self.keyspace.foreign_slot_of_read(resolve(args).ok()?, args, at)
     }
 
     /// The addresses of all keys that blocked clients name, including destinations.

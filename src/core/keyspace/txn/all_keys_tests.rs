@@ -212,7 +212,7 @@ fn a_script_asks_for_locks_unless_its_shard_has_all_keys() {
             keyspace.apply(&entry, &mut out).unwrap();
         } else {
             parse_array(&request, &mut spans).unwrap();
-            keyspace.read(Args::new(&request, &spans), ReadAt { clock: time, resp3: false, selection }, &mut out);
+            keyspace.read(Args::new(&request, &spans), ReadAt::new(time, selection), &mut out);
         }
         assert_eq!(out, NEEDS_LOCKS, "{command}");
     }

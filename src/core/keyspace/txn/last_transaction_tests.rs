@@ -49,7 +49,7 @@ fn flags(keyspace: &Keyspace, clock_ms: u64) -> [bool; 2] {
     [request_of(&[b"DBSIZE"]), request_of(&[b"FT.SEARCH", b"docs", b"*", &envelope])].map(|request| {
         let mut spans = Vec::new();
         parse_array(&request, &mut spans).unwrap();
-        let at = ReadAt { clock: LogTime(clock_ms), resp3: false, selection: Selection::DEFAULT };
+        let at = ReadAt::new(LogTime(clock_ms), Selection::DEFAULT);
         !shows_no_transaction_since(keyspace, NEXT, Args::new(&request, &spans), at, SINCE)
     })
 }

@@ -408,7 +408,7 @@ impl Member {
         let remote = RemoteRun {
             head,
             source: &source,
-            at: ReadAt { clock: LogTime(0), resp3: self.start.resp3, selection: at.selection },
+            at: ReadAt { clock: LogTime(0), resp3: self.start.resp3, selection: at.selection, is_weak: false },
             seed: Random::new(self.start.seed ^ at.scripts).next(),
             date_us: self.start.date_us + at.scripts,
             is_muted,

@@ -30,6 +30,8 @@ mod prediction;
 mod prepare;
 mod reduction;
 mod rounds;
+#[cfg(test)]
+mod rounds_tests;
 mod scan;
 mod scratch;
 mod sort;

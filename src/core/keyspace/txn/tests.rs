@@ -302,7 +302,7 @@ fn a_key_that_is_too_long_leaves_the_other_keys_as_they_are() {
     }
 }
 
-fn block(keyspace: &mut Keyspace, line: &str) -> (Applied, String) {
+pub(super) fn block(keyspace: &mut Keyspace, line: &str) -> (Applied, String) {
     let (request, selection, time, mut out) = (request(line), Selection::DEFAULT, LogTime(NOW), Vec::new());
     let entry = Entry::Block {
         link: WaiterLink::UNKNOWN,

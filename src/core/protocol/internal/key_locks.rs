@@ -86,11 +86,11 @@ impl KeyLock {
     }
 }
 
-/// Whether a command uses only the keys that it names, and those in its own database. A script's calls are judged one by one.
+/// Whether a command uses only the keys that it names, and those in its own database.
 #[inline]
 pub fn names_all_keys(spec: &CommandSpec, database: Database) -> bool {
     !matches!(spec.id, CommandId::Copy | CommandId::Move | CommandId::SwapDb)
-        && !matches!(spec.route, Route::Connection | Route::Search)
+        && !matches!(spec.route, Route::Connection | Route::Script | Route::Search)
         && !spec.is_sort()
         && !spec.is_about_home(database)
         && spec.queue.is_none()
@@ -224,6 +224,6 @@ mod tests {
 
     #[test]
     fn the_hash_of_a_key_is_part_of_the_log_format() {
-        assert_eq!(key("balance", true).0, 0);
+        assert_eq!(key("balance", true).0, 0x1ffe_25a0_5a25_3e3f);
     }
 }

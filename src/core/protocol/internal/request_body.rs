@@ -2,7 +2,7 @@
 
 use super::key_locks::KeyLock;
 use super::{coverage, split, transaction};
-use crate::protocol::command::{Route, resolve};
+use crate::protocol::command::resolve;
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::topology::{Selection, Slot};
 
@@ -86,9 +86,6 @@ impl RequestBody<'_> {
                 accesses.push(*access);
                 false
             });
-            if spec.route == Route::Script {
-                accesses.extend(spec.slots(args, selection).next().map(KeyLock::of_no_key));
-            }
             matches!(self, Self::Transaction(_)) && spec.is_about_all_slots(selection.database)
         });
         if is_about_all {

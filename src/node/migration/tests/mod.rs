@@ -372,8 +372,14 @@ fn r14_a_shard_that_is_closing_gives_all_away_and_may_retire_once_the_catalog_kn
 }
 
 #[test]
-fn r14_nor_before_its_decisions_are_carried_out() {
+fn r14_nor_before_its_decisions_are_carried_out_and_its_verdicts_have_run() {
+    (0..2).for_each(retires_after_both_are_forgotten);
+}
+
+/// `first` is 0 to forget the decision first, and 1 for the verdict.
+fn retires_after_both_are_forgotten(first: usize) {
     use crate::protocol::internal::identity::Identity;
+    use crate::protocol::internal::round::{Choice, Settled, StagedPart};
     use crate::protocol::internal::txn::{LockDecision, TxnStep};
     use crate::protocol::wire::Wire;
     use crate::topology::{SessionId, WriteId};
@@ -389,6 +395,11 @@ fn r14_nor_before_its_decisions_are_carried_out() {
     let identity = Identity { id: WriteId { session: SessionId(99), sequence: 0 }, low: 0, born: time };
     let decisions = &LockDecision::There { shard: B, lock: 1, work: &[] }.encoded();
     apply(&mut nodes, TxnStep::Decide { attempt: 1, identity, slot, reply: b"+OK\r\n", decisions });
+    let round = Identity { id: WriteId { sequence: 1, ..identity.id }, ..identity };
+    let part = &StagedPart { identity: round, seed: 0, others: &B.encoded(), locks: &[], items: &[] }.encoded();
+    apply(&mut nodes, TxnStep::Stage { lock: 1, settled: Settled { from: 0, until: 0 }, part });
+    let verdict = &Choice { shard: B, lock: 1, chosen: &[1] }.encoded();
+    apply(&mut nodes, TxnStep::Run { identity: round, counts: false, chosen: &[1], verdict });
     nodes.catalog.shards.iter_mut().find(|shard| shard.id == A).unwrap().closing = true;
     nodes.want(Slot::all(), B);
     let is_empty =
@@ -398,8 +409,12 @@ fn r14_nor_before_its_decisions_are_carried_out() {
         is_empty(&nodes)
     }));
     nodes.ticks(20);
-    assert!(!nodes.replica(A, leader).may_retire(&nodes.catalog));
-    apply(&mut nodes, TxnStep::Forget { decisions });
+    let mut steps = [TxnStep::Forget { decisions }, TxnStep::ForgetVerdict { round: round.id }];
+    steps.rotate_left(first);
+    for step in steps {
+        assert!(!nodes.replica(A, leader).may_retire(&nodes.catalog));
+        apply(&mut nodes, step);
+    }
     assert!(nodes.replica(A, leader).may_retire(&nodes.catalog));
 }
 

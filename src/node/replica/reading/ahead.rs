@@ -4,7 +4,7 @@
 use super::all_keys::{awaits_locks, passes_at_once};
 use super::execution::{execute, must_wait, reply_index};
 use super::{ReadPath, ReadRequest};
-use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt};
+use crate::keyspace::{PREFETCHED_ENTRIES, Read};
 use crate::node::reads::{Ahead, prefetch};
 use crate::node::replica::{AppliedLog, Context, Migration};
 use crate::protocol::resp::request::Args;
@@ -38,7 +38,7 @@ impl ReadPath {
                 prefetch(cx.log.keyspace(), reads[count..].iter());
             }
             let asked = &ReadRequest::of(read);
-            let (spans, at) = (&mut *cx.turn.spans, ReadAt { clock, resp3: read.resp3, selection: read.selection });
+            let (spans, at) = (&mut *cx.turn.spans, ReadRequest::of(read).read_at(clock));
             let is_here = !read.after_writes
                 && (!awaits_locks(cx.log, asked) || passes_at_once(cx.log, asked, at, spans))
                 && !self.slow.precedes(&read.ticket)

@@ -2,7 +2,7 @@
 //!
 //! Invariant: such a read is executed only after the locks that its replica had at its read index, or later, have been released.
 //!
-//! Unchecked reads over all keys, such as `SCAN`, wait here too, but only for the parts of rounds. They skip locked slots.
+//! Unchecked `strong` reads over all keys, such as `SCAN`, wait here too, but only for the parts of rounds. They skip locked slots.
 
 use super::{ReadPath, ReadRequest, refuse_read};
 use crate::keyspace::{ReadAt, shows_no_transaction_since, slots_to_read};
@@ -45,7 +45,7 @@ impl LockWaits {
 /// Whether a read has to [wait for locks](ReadPath::await_locks), if there are any that it does not skip.
 #[inline]
 pub(super) fn awaits_locks(log: &AppliedLog, asked: &ReadRequest<'_>) -> bool {
-    let has_parts = || log.keyspace().is_some_and(|keyspace| keyspace.ledger().rounds().has_parts());
+    let has_parts = || !asked.is_weak && log.keyspace().is_some_and(|keyspace| keyspace.ledger().rounds().has_parts());
     if asked.covers { asked.since.is_some() || has_parts() } else { has_parts() && is_scan(asked) }
 }
 
@@ -104,8 +104,7 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) -> bool {
-        let ReadRequest { resp3, selection, ticket, .. } = asked;
-        let at = ReadAt { clock: cx.clock(), resp3, selection };
+        let (ticket, at) = (asked.ticket, asked.read_at(cx.clock()));
         if asked.since.is_none() {
             return self.execute_read(asked, at.clock, migration, cx);
         }

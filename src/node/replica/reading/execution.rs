@@ -35,7 +35,7 @@ pub(super) fn execute(
     let start = out.len();
     let read = contained(|| match covered {
         _ if keyspace.disk().is_cold_read(args, at.selection) => {
-            keyspace.disk().foreign_slot_of(args, at.selection).map(Read::NotOwner)
+            keyspace.disk().foreign_slot_of(args, at).map(Read::NotOwner)
         }
         None => keyspace.read_unless_slow(args, at, slow_steps, out),
         Some(covered) if is_search(args) => Some(keyspace.search_unless_slow(&covered, args, at, slow_steps, out)),

@@ -136,15 +136,27 @@ impl ReadPath {
     ) {
         let &Incoming { head, body, ticket, deadline, permit } = request;
         let (ReadKind { after_writes, covers, .. }, selection) = (kind, head.selection);
-        let since = (kind.is_checked && head.level == ReadLevel::Strong).then_some(head.floor);
+        let is_weak = head.level != ReadLevel::Strong;
+        let since = (kind.is_checked && !is_weak).then_some(head.floor);
         let wait = match self.needs_index(head, after_writes, cx) {
             Ok(wait) => wait,
             Err(reason) => return cx.refuse(ticket, reason),
         };
         if !wait {
             let (resp3, at) = (head.resp3, known(head));
-            let asked =
-                ReadRequest { body, resp3, selection, covers, after_writes, since, at, ticket, deadline, permit };
+            let asked = ReadRequest {
+                body,
+                resp3,
+                selection,
+                is_weak,
+                covers,
+                after_writes,
+                since,
+                at,
+                ticket,
+                deadline,
+                permit,
+            };
             if self.deferred.contains(&ClientKey::of(&ticket)) {
                 return self.defer(asked, cx);
             }
@@ -168,6 +180,7 @@ impl ReadPath {
             request,
             resp3,
             selection,
+            is_weak,
             covers,
             at,
             after_writes,
@@ -273,7 +286,7 @@ impl ReadPath {
         migration: &mut Migration,
         cx: &mut Context<'_, '_>,
     ) -> bool {
-        let ReadRequest { body, resp3, selection, ticket, deadline, .. } = asked;
+        let ReadRequest { body, ticket, deadline, .. } = asked;
         if asked.at.is_some_and(|at| migration.is_behind(at, cx.log)) {
             return refuse_read(ticket, RefusalReason::Behind, cx);
         }
@@ -284,7 +297,7 @@ impl ReadPath {
             return refuse_read(ticket, RefusalReason::Backpressure, cx);
         }
         cx.turn.scratch.clear();
-        let at = ReadAt { clock, resp3, selection };
+        let at = asked.read_at(clock);
         match execute(cx.log, &asked, at, cx.turn.spans, cx.turn.scratch) {
             Ok(Read::Answered) => {
                 cx.counts.reads += 1;
@@ -354,7 +367,7 @@ impl ReadPath {
     /// Whether a read that follows writes cannot run yet, because of forks.
     #[cold]
     fn waits_for_fork(&self, read: &WaitingRead, cx: &mut Context<'_, '_>) -> bool {
-        let at = ReadAt { clock: cx.log.machine().log_time(), resp3: read.resp3, selection: read.selection };
+        let at = ReadRequest::of(read).read_at(cx.log.machine().log_time());
         let slow_steps = cx.log.backlog().steps().slow_steps();
         self.slow.precedes(&read.ticket)
             || self.slow.is_full()

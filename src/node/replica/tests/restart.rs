@@ -33,7 +33,7 @@ impl Trio {
             state.pieces().for_each(|piece| loader.push(&piece).unwrap());
             let get = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
             parse_array(get, &mut spans).unwrap();
-            let at = crate::keyspace::ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
+            let at = crate::keyspace::ReadAt::new(LogTime(0), Selection::DEFAULT);
             loader.finish().unwrap().keyspace().unwrap().read(Args::new(get, &spans), at, &mut value);
             Some((point.index, String::from_utf8(value).unwrap()))
         })

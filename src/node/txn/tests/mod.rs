@@ -9,6 +9,7 @@ mod memory;
 mod once;
 #[cfg(debug_assertions)]
 mod panics;
+mod rounds;
 
 use super::*;
 use crate::keyspace::{Applied, Entry, ExecutionStart, Read, ReadAt};
@@ -58,6 +59,9 @@ struct Leader {
     /// Forks that have not run.
     forks: Vec<TxnFork>,
     is_delayed: bool,
+    /// The number of requests about rounds so far, and of the shards that its rounds have.
+    requests: u64,
+    shards: usize,
 }
 
 fn request(words: &[&str]) -> Vec<u8> {
@@ -102,6 +106,8 @@ impl Leader {
             is_stalled: false,
             forks: Vec::new(),
             is_delayed: false,
+            requests: 0,
+            shards: 2,
         };
         leader.commit();
         leader
@@ -124,7 +130,7 @@ impl Leader {
     fn count(&self) -> String {
         let (get, mut spans, mut out) = (request(&["GET", &self.key_of(self.shard)]), Vec::new(), Vec::new());
         parse_array(&get, &mut spans).unwrap();
-        let at = ReadAt { clock: TIME, resp3: false, selection: Selection::DEFAULT };
+        let at = ReadAt::new(TIME, Selection::DEFAULT);
         assert_eq!(self.keyspace.read(Args::new(&get, &spans), at, &mut out), Read::Answered, "it is locked");
         String::from_utf8(out).unwrap().lines().last().unwrap().to_owned()
     }

@@ -28,6 +28,7 @@ const COMMANDS_MAX: usize = 512;
 #[derive(Debug)]
 struct Draft {
     shard: ShardIndex,
+    slot: Slot,
     items: Vec<u8>,
     count: u16,
     /// The member and the request of the latest item.
@@ -166,7 +167,7 @@ impl<'a> Forming<'a> {
     #[inline]
     fn add_item(&mut self, request: &Request, command: &[u8], (shard, slot): (ShardIndex, Slot), mut flags: u8) {
         let part = *self.places[shard.at()].get_or_insert_with(|| {
-            self.drafts.push(Draft { shard, items: Vec::with_capacity(1024), count: 0, last: None });
+            self.drafts.push(Draft { shard, slot, items: Vec::with_capacity(1024), count: 0, last: None });
             self.drafts.len() as u16 - 1
         });
         let (draft, own) = (&mut self.drafts[usize::from(part)], (self.members.len(), self.requests.len()));
@@ -183,9 +184,9 @@ impl<'a> Forming<'a> {
     /// The round, and the items of each of its parts. `sequence` allocates its write ID. `None` if it has no request.
     pub fn finish(self, sequence: impl FnOnce() -> u64, now: Moment) -> Option<(Round, Vec<Vec<u8>>)> {
         let Self { routing, drafts, members, requests, pieces, .. } = self;
-        let part_of = |Draft { shard, items, count, .. }| {
+        let part_of = |Draft { shard, slot, items, count, .. }| {
             let route = routing.shard(shard);
-            (Part::new(shard, route.id, route.log_time, count), items)
+            (Part::new(shard, route.id, slot, route.log_time, count), items)
         };
         let (parts, items): (Vec<_>, _) = drafts.into_iter().map(part_of).unzip();
         (!parts.is_empty()).then(|| (Round::new(sequence(), parts, (members, requests, pieces), now), items))

@@ -18,7 +18,7 @@ use self::round::{LATE_MAX, Member, Part, Progress, Round, Sent};
 use self::sending::Sender;
 use self::turns::{Contention, Turn};
 use super::answer::require_strong_reads;
-use super::{Core, RaftShards, Router};
+use super::{Core, LARGE_REPLY_BYTES, RaftShards, Router};
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::errors;
@@ -119,12 +119,13 @@ impl Rounds {
             self.has_news |= round.is_answered();
             return Some(round.parts[at].shard);
         }
-        if let Some((at, round)) = self.decided.iter_mut().find_map(|round| Some((round.part_with(id)?, round))) {
+        let part_in = |round: &Round| if response.is_ok() { round.part_answered_by(id) } else { round.part_with(id) };
+        if let Some((at, round)) = self.decided.iter_mut().find_map(|round| Some((part_in(round)?, round))) {
             match response {
                 Ok(reply) => round.note_reply(at, reply, now),
                 Err(reason) => round.note_refusal(at, reason != RefusalReason::Forgotten, now),
             }
-            self.has_news |= round.is_answered();
+            self.has_news |= round.is_answered() || round.is_void();
             return Some(round.parts[at].shard);
         }
         match self.turn {
@@ -182,6 +183,9 @@ pub fn advance(router: &mut Router) {
         decide(router, round);
     }
     for mut round in std::mem::take(&mut router.backend.rounds.decided) {
+        if round.parts.iter().any(|part| part.is_chosen() && router.backend.is_delayed(part.shard, None)) {
+            round.extend_deadline(router.core.env.settings().limits.request_deadline, now);
+        }
         let is_over = round.is_over(now);
         let (ready, waiting) =
             std::mem::take(&mut round.members).into_iter().partition(|member| is_over || round.has_replies_for(member));
@@ -192,14 +196,28 @@ pub fn advance(router: &mut Router) {
             router.backend.rounds.decided.push(round);
             continue;
         }
-        router.backend.write_ids.give_back(round.sequence, 1);
-        if !round.is_settled() && !planted::is(Bug::AbandonedRoundSettled) {
-            router.backend.rounds.settled_from = router.backend.rounds.settled_from.max(round.sequence + 1);
-        }
+        forget(router, &round);
     }
     router.backend.rounds.has_news = false;
     if router.backend.rounds.undecided.is_none() && !router.backend.rounds.waiting.is_empty() && has_turn(router) {
         begin(router);
+    }
+}
+
+/// Releases the write ID of a round that is over, and has its large replies acknowledged.
+fn forget(Router { core, backend, .. }: &mut Router, round: &Round) {
+    backend.write_ids.give_back(round.sequence, 1);
+    if !round.is_settled() && !planted::is(Bug::AbandonedRoundSettled) {
+        backend.rounds.settled_from = backend.rounds.settled_from.max(round.sequence + 1);
+        return;
+    }
+    for Part { shard, slot, born, progress, .. } in &round.parts {
+        if let Progress::Ran(replies, _) = progress
+            && replies.len() >= LARGE_REPLY_BYTES
+        {
+            let identity = identity_of(core, backend, round.sequence, *born);
+            backend.large_replies.add_write(*shard, (*slot, identity), replies.len());
+        }
     }
 }
 
@@ -324,7 +342,9 @@ fn send_verdict(Router { core, backend, .. }: &mut Router, round: &mut Round) {
         }
         let (identity, (verdict, counts)) = (identity_of(core, backend, round.sequence, born), round.verdict());
         let mut link = Link::new(&mut backend.nodes, &mut backend.rounds.sender, core);
-        round.parts[at].sent = link.ask(shard, RoundRequest::Verdict { identity, counts, verdict }).or(sent);
+        if let Some(sent) = link.ask(shard, RoundRequest::Verdict { identity, counts, verdict }) {
+            round.parts[at].note_verdict_sent(sent);
+        }
     }
 }
 

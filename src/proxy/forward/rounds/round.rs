@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use crate::net::Moment;
 use crate::planted::{self, Bug};
+use crate::protocol::deadlines;
 use crate::protocol::internal::round::{Choice, FENCED, RAN, Receipt, Staged, choose};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::wire::Wire;
 use crate::proxy::leaders::RoutingTable;
 use crate::proxy::process::{ClientRef, NodeIndex, ShardIndex};
 use crate::proxy::routing::{Omission, PartReply, Scatter, merge_replies};
-use crate::topology::{LogTime, ShardId};
+use crate::topology::{LogTime, ShardId, Slot};
 
 /// Once half the shards have answered, the others get three times as long again, but at least this.
 const LATE_MIN: Duration = Duration::from_millis(20);
@@ -86,17 +87,26 @@ pub enum Progress {
 pub struct Part {
     pub shard: ShardIndex,
     pub id: ShardId,
+    /// That of its first item.
+    pub slot: Slot,
     /// The round's first-sent time at that shard.
     pub born: LogTime,
     pub count: u16,
     pub progress: Progress,
     pub sent: Option<Sent>,
+    /// The IDs under which its verdict was sent before. A slow shard answers those first.
+    repeated: Vec<u64>,
     chosen: Vec<u8>,
 }
 
 impl Part {
-    pub const fn new(shard: ShardIndex, id: ShardId, born: LogTime, count: u16) -> Self {
-        Self { shard, id, born, count, progress: Progress::Staging, sent: None, chosen: Vec::new() }
+    pub fn new(shard: ShardIndex, id: ShardId, slot: Slot, born: LogTime, count: u16) -> Self {
+        let (progress, repeated, chosen) = (Progress::Staging, Vec::new(), Vec::new());
+        Self { shard, id, slot, born, count, progress, sent: None, repeated, chosen }
+    }
+
+    pub fn note_verdict_sent(&mut self, sent: Sent) {
+        self.repeated.extend(self.sent.replace(sent).map(|earlier| earlier.id));
     }
 
     fn receipt(&self, number: u16) -> Receipt {
@@ -107,7 +117,7 @@ impl Part {
         }
     }
 
-    const fn is_chosen(&self) -> bool {
+    pub const fn is_chosen(&self) -> bool {
         matches!(self.progress, Progress::Chosen { .. })
     }
 
@@ -177,6 +187,18 @@ impl Round {
         self.parts.iter().position(|part| part.sent.is_some_and(|sent| sent.id == id))
     }
 
+    /// The part that still waits for the reply to this or to a later copy of the verdict.
+    pub fn part_answered_by(&self, id: u64) -> Option<usize> {
+        self.part_with(id).or_else(|| self.parts.iter().position(|it| it.is_chosen() && it.repeated.contains(&id)))
+    }
+
+    /// Restarts the wait for the shards, as an ordinary request does while its shard is busy with slow commands.
+    pub fn extend_deadline(&mut self, timeout: Duration, now: Moment) {
+        if now.since(self.began) < deadlines::LONGEST {
+            self.deadline = now + timeout;
+        }
+    }
+
     /// Whether all shards have answered its stages, or after the verdict that.
     pub const fn is_answered(&self) -> bool {
         self.open == 0
@@ -224,6 +246,7 @@ impl Round {
         for part in &mut self.parts {
             let old = Part {
                 progress: std::mem::replace(&mut part.progress, Progress::Omitted),
+                repeated: Vec::new(),
                 chosen: Vec::new(),
                 ..*part
             };

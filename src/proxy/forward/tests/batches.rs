@@ -75,8 +75,9 @@ fn the_slot_budget_follows_lock_conflicts() {
 fn a_batch_goes_to_the_shard_of_a_hot_slot_unless_that_fails() {
     let (mut w, c) = world(Level::NEWEST, "all", "PING");
     let send = |w: &mut World, number: usize| {
-        let jobs = String::from_iter((0..4).map(|job| format!("DEL {}; DEL @b;", key_of(0, 10 + 4 * number + job))));
-        w.send_together(c, &format!("DEL @b; {jobs}"));
+        // No round takes a stream command.
+        let job = |job| format!("XDEL {} 1; XDEL @b 1;", key_of(0, 10 + 4 * number + job));
+        w.send_together(c, &format!("XDEL @b 1; {}", String::from_iter((0..4).map(job))));
         assert_eq!(w.commit_items(0, Pace::Grow), Some(0));
     };
     for number in 0..10 {

@@ -55,16 +55,21 @@ impl LargeReplies {
         {
             self.stream_reads.insert((request.shard, identity.id.session), (slot, identity));
         }
-        if let Some(replies) = self.include(request) {
-            replies.bytes += bytes;
-            replies.received.extend(request.slot.zip(request.backend.identity));
-            replies.quiet_checks = 0;
+        if let Some(write) = acknowledgeable(request) {
+            self.add_write(request.shard, write, bytes);
         }
     }
 
+    pub fn add_write(&mut self, shard: ShardIndex, write: (Slot, Identity), bytes: usize) {
+        let replies = self.include(shard, write);
+        replies.bytes += bytes;
+        replies.received.push(write);
+        replies.quiet_checks = 0;
+    }
+
     pub fn note_abandoned(&mut self, request: &Request) {
-        if let Some(replies) = self.include(request) {
-            replies.has_abandoned = true;
+        if let Some(write) = acknowledgeable(request) {
+            self.include(request.shard, write).has_abandoned = true;
         }
     }
 
@@ -76,15 +81,8 @@ impl LargeReplies {
         }
     }
 
-    /// The reply to a wait, and one with leases, must stay in case its client never reads it.
-    fn include(&mut self, request: &Request) -> Option<&mut Unacknowledged> {
-        let newest = request.slot.zip(request.backend.identity)?;
-        let has_leases =
-            matches!(request.command.id(), CommandId::TaskTake | CommandId::BsReserve | CommandId::GroupJoin);
-        if request.class == CommandClass::Blocking && has_leases || request.backend.kind.is_blocking() {
-            return None;
-        }
-        let replies = self.writes.entry(request.shard).or_insert(Unacknowledged {
+    fn include(&mut self, shard: ShardIndex, newest: (Slot, Identity)) -> &mut Unacknowledged {
+        let replies = self.writes.entry(shard).or_insert(Unacknowledged {
             bytes: 0,
             newest,
             has_abandoned: false,
@@ -92,7 +90,7 @@ impl LargeReplies {
             quiet_checks: 0,
         });
         replies.newest = std::cmp::max_by_key(replies.newest, newest, |(_, identity)| identity.id.sequence);
-        Some(replies)
+        replies
     }
 
     /// Returns the cancels to send at a periodic check, given the lowest write ID in use.
@@ -130,6 +128,13 @@ impl LargeReplies {
         let reads = std::mem::take(&mut self.stream_reads).into_iter();
         reads.map(|((shard, _), (slot, identity))| (shard, slot, identity, CancelHow::Received)).collect()
     }
+}
+
+/// The reply to a wait, and one with leases, must stay in case its client never reads it.
+fn acknowledgeable(request: &Request) -> Option<(Slot, Identity)> {
+    let has_leases = matches!(request.command.id(), CommandId::TaskTake | CommandId::BsReserve | CommandId::GroupJoin);
+    let must_stay = request.class == CommandClass::Blocking && has_leases || request.backend.kind.is_blocking();
+    request.slot.zip(request.backend.identity).filter(|_| !must_stay)
 }
 
 impl Unacknowledged {

@@ -92,7 +92,7 @@ pub(super) fn may_stage<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
 
 /// Whether a request that has not been accepted yet could be the first of a batch, although it need not wait.
 #[inline(never)]
-pub fn may_begin_round<B: Backend>(router: &Router<B>, id: ClientId, args: Args<'_>) -> bool {
+fn may_begin_round<B: Backend>(router: &Router<B>, id: ClientId, args: Args<'_>) -> bool {
     let client = &router.core.clients[id];
     let is_staged = |spec| can_be_item(spec, args) && can_be_staged(spec, args, router.selection(id).database);
     may_stage(router, id)
@@ -104,11 +104,12 @@ pub fn may_begin_round<B: Backend>(router: &Router<B>, id: ClientId, args: Args<
 
 /// Lets a long pipeline at the start of `input` form a batch at once if its second request would wait for the first. That saves a commit.
 #[inline(never)]
-pub fn consider_round<B: Backend>(
+fn consider_round<B: Backend>(
     router: &mut Router<B>,
     id: ClientId,
     input: &[u8],
-    (spans, scratch): (&mut Vec<Span>, &mut Vec<u8>),
+    spans: &mut Vec<Span>,
+    scratch: &mut Vec<u8>,
 ) {
     let (mut rest, mut parser) = (input, RequestParser::default());
     let mut next_slot = || {
@@ -122,4 +123,16 @@ pub fn consider_round<B: Backend>(
     if changes_slot && router.has_buffered(id, rest, UNBATCHED_MAX, spans, scratch) {
         router.core.clients[id].order.stage = Stage::WaitingToBatch;
     }
+}
+
+/// Looks at a connection's input before any of it is sent. The last two parameters are for parsing.
+type Measure<B> = fn(&mut Router<B>, ClientId, &[u8], &mut Vec<Span>, &mut Vec<u8>);
+
+/// How to decide whether a pipeline that begins with this request is sent as a run of reads, or in rounds. `None` if it is neither.
+#[inline]
+pub fn measure_for<B: Backend>(router: &Router<B>, id: ClientId, args: Args<'_>) -> Option<Measure<B>> {
+    if router.may_begin_run(id, args) {
+        return Some(Router::consider_run);
+    }
+    (B::COORDINATES && may_begin_round(router, id, args)).then_some(consider_round)
 }

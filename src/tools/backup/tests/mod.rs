@@ -16,6 +16,8 @@ use super::*;
 use crate::consensus::BIRTH_INDEX;
 use crate::keyspace::{Entry, ExportEndHow, ExportReader, Keyspace, Loader, Next, ReadAt, Step, VERSIONS_SKIPPED};
 use crate::protocol::internal::identity::Identity;
+use crate::protocol::internal::key_locks::KeyLock;
+use crate::protocol::internal::round::{Choice, Item, Settled, StagedPart};
 use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, Operation, SlotList, TxnStep};
 use crate::protocol::resp::request::{Args, parse_array, write_array};
 use crate::protocol::wire::Wire;
@@ -60,7 +62,7 @@ fn request(line: &str) -> Vec<u8> {
 fn read(keyspace: &Keyspace, line: &str) -> String {
     let (request, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&request, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(0), resp3: false, selection: Selection::DEFAULT };
+    let at = ReadAt::new(LogTime(0), Selection::DEFAULT);
     keyspace.read(Args::new(&request, &spans), at, &mut out);
     String::from_utf8(out).unwrap().split_whitespace().last().unwrap().to_owned()
 }
@@ -142,6 +144,25 @@ impl World {
         }
         self.txn(shard, TxnStep::Finish { lock, work });
         self.txn(coordinator, TxnStep::Forget { decisions: &there.encoded() });
+    }
+
+    /// The same in a round, which the first shard runs first.
+    fn transfer_in_round(&mut self, from: (ShardId, &str), to: (ShardId, &str)) {
+        let id = WriteId { session: SessionId(2), sequence: self.now_ms };
+        let (identity, mut verdict) = (Identity { id, low: 0, born: LogTime(self.now_ms) }, Vec::new());
+        for ((shard, key), command, other) in [(from, "DECR", to.0), (to, "INCR", from.0)] {
+            let (request, selection) = (&request(&format!("{command} {key}")), Selection::DEFAULT);
+            let lock = KeyLock::of_key(selection.database, key.as_bytes(), true);
+            let items = &Item { number: 0, flags: Item::SHARE, slot: lock.slot(), selection, request }.encoded();
+            let part =
+                &StagedPart { identity, seed: 0, others: &other.encoded(), locks: &lock.encoded(), items }.encoded();
+            let lock = self.shards[&shard].keyspace.ledger().last_lock() + 1;
+            self.txn(shard, TxnStep::Stage { lock, settled: Settled { from: 0, until: id.sequence }, part });
+            Choice { shard, lock, chosen: &[1] }.put(&mut verdict);
+        }
+        for shard in [from.0, to.0] {
+            self.txn(shard, TxnStep::Run { identity, counts: false, chosen: &[1], verdict: &verdict });
+        }
     }
 
     /// Moves the slot of a key. `meanwhile` happens before the freeze.
@@ -281,6 +302,27 @@ fn no_moment_has_half_a_transaction_or_half_a_move_whatever_the_clocks_say() {
         let seen = world.trade_and_restore(30);
         assert_eq!(seen.last(), Some(&[10, 9, 11]), "{ahead_ms:?}");
         assert!(seen.len() == 5 || ahead_ms != [0; 3], "{seen:?}");
+    }
+}
+
+#[test]
+fn no_moment_has_half_a_round_whatever_the_clocks_say() {
+    for ahead_ms in [[0, 0, 0], [150, 0, 0], [0, 150, 0]] {
+        let mut world = World::with_accounts(ahead_ms);
+        world.copy(|world| world.transfer_in_round((A, "x"), (B, "y"))).unwrap();
+        let from_ms = world.manifest.times()[0].from_ms;
+        world.transfer_in_round((A, "x"), (B, "y"));
+        world.transfer_in_round((B, "y"), (A, "z"));
+        world.transfer_in_round((A, "x"), (B, "y"));
+        world.now_ms += 200;
+        world.segment().unwrap();
+        let mut seen = Vec::new();
+        for at_ms in (from_ms..=world.now_ms).step_by(10) {
+            let keyspace = world.restored(Some(at_ms)).unwrap();
+            seen.push(["GET x", "GET y", "GET z"].map(|line| read(&keyspace, line).parse::<i64>().unwrap()));
+        }
+        seen.dedup();
+        assert_eq!(seen, [[9, 11, 10], [8, 12, 10], [8, 11, 11], [7, 12, 11]][4 - seen.len()..], "{ahead_ms:?}");
     }
 }
 

@@ -91,6 +91,21 @@ fn a_surviving_decision_is_applied_whichever_side_is_lost() {
 }
 
 #[test]
+fn a_surviving_verdict_is_run_whichever_side_is_lost() {
+    let mut world = World::of_today();
+    world.transfer_in_round((A, "x"), (B, "y"));
+    for (healthy, lost, values) in
+        [((A, 2), (B, 1, 1), ["-1", "1"]), ((B, 1), (A, 1, 2), ["-1", "1"]), ((B, 1), (A, 1, 1), ["$-1"; 2])]
+    {
+        let salvaged = world.recover(healthy, lost);
+        assert_eq!(["GET x", "GET y"].map(|line| read(&world.serve(&salvaged), line)), values);
+        assert_eq!(salvaged.aborted.is_empty(), values[1] == "1");
+    }
+    let (of_staged, of_run) = (world.replica(B, 1).summary(&[A]), world.replica(A, 2).summary(&[B]));
+    assert_eq!((of_staged.locks[0].coordinator, of_run.decisions), (A, vec![(B, 1, vec![1])]));
+}
+
+#[test]
 fn a_lock_without_a_decision_dates_the_loss() {
     let mut world = World::of_today();
     let (name, mut room) = (LockName { coordinator: B, term: Term(1), attempt: 1, part: 0 }, Vec::new());

@@ -99,6 +99,18 @@ fn x8_a_restore_needs_consent_to_keep_half_of_a_transaction() {
 }
 
 #[test]
+fn x8_and_to_keep_half_of_a_round() {
+    let mut world = World::new([0; 3]);
+    world.copy(|_| ()).unwrap();
+    world.transfer_in_round((A, "x"), (B, "y"));
+    world.write(A, "INCRBY x 10");
+    world.segment().unwrap();
+    assert!(refusal(world.restored_with(None, &mut skips("1:7.0", false))).contains("--partial"));
+    let restored = world.restored_with(None, &mut skips("1:7.0", true)).unwrap();
+    assert_eq!(["GET x", "GET y"].map(|line| read(&restored, line)), ["10", "1"]);
+}
+
+#[test]
 fn x8_a_skipped_commit_aborts_on_all_shards_unless_a_participant_has_finished() {
     let mut world = World::of_today();
     world.transfer((A, "x"), (B, "y"));

@@ -140,7 +140,7 @@ fn a_long_reply_within_the_limit_is_built_on_a_fork() {
 
     let (repeated, mut spans, mut out) = (request(&format!("MGET{}", " big".repeat(COUNT))), Vec::new(), Vec::new());
     parse_array(&repeated, &mut spans).unwrap();
-    let at = ReadAt { clock: TIME, resp3: false, selection: Selection::DEFAULT };
+    let at = ReadAt::new(TIME, Selection::DEFAULT);
     assert_eq!(keyspace.read_unless_slow(Args::new(&repeated, &spans), at, SLOW_STEPS, &mut out), Some(Read::Missed));
     assert_eq!(keyspace.read_blocking(Args::new(&repeated, &spans), at, &mut out), Ok(Read::Answered));
     assert!(out == format!("*{COUNT}\r\n{}", value.repeat(COUNT)).as_bytes());

@@ -141,7 +141,7 @@ fn c12_a_read_that_is_cut_short_has_no_reply() {
     let mut spans = Vec::new();
     parse_array(&request, &mut spans).unwrap();
     let args = Args::new(&request, &spans);
-    let at = ReadAt { clock: TIME, selection: SELECTION, resp3: false };
+    let at = ReadAt::new(TIME, SELECTION);
     let keyspace = filled();
     let mut reply = Vec::new();
     assert_eq!(keyspace.read_unless_slow(args, at, THRESHOLD, &mut reply), Some(Read::Missed));

@@ -164,7 +164,7 @@ fn cover(keyspace: &mut Keyspace, sequence: u64, slots: &SlotRuns, line: &str) -
 fn read_covering(keyspace: &Keyspace, slots: &SlotRuns, line: &str) -> (SlotRuns, String) {
     let (bytes, mut spans, mut out) = (request(line), Vec::new(), Vec::new());
     parse_array(&bytes, &mut spans).unwrap();
-    let at = ReadAt { clock: keyspace.log_time(), selection: Selection::DEFAULT, resp3: false };
+    let at = ReadAt::new(keyspace.log_time(), Selection::DEFAULT);
     let covered = crate::keyspace::slots_to_read(keyspace, slots, false);
     assert_eq!(keyspace.read_covering(&covered, Args::new(&bytes, &spans), at, &mut out), Read::Answered);
     let (covered, reply) = coverage::split(&out).unwrap();

@@ -140,7 +140,7 @@ impl<'a> Searcher<'a> {
                 shard.read_covering(
                     &crate::keyspace::slots_to_read(shard, slots, false),
                     args,
-                    ReadAt { clock: shard.log_time(), resp3: false, selection: Selection::DEFAULT },
+                    ReadAt::new(shard.log_time(), Selection::DEFAULT),
                     &mut out,
                 );
                 let (_, reply) = coverage::split(&out).unwrap();

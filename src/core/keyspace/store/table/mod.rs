@@ -98,6 +98,11 @@ impl Table {
         self.records_at(position).filter(move |record| Grade::of(record.bytes()) == Some(grade))
     }
 
+    /// Whether it has no keys, and no removals that a checkpoint has yet to store.
+    pub const fn is_unused(&self) -> bool {
+        self.sums().keys == 0 && self.residency.is_none()
+    }
+
     pub const fn has_queues(&self) -> bool {
         self.queues.is_some()
     }

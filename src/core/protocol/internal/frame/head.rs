@@ -466,7 +466,7 @@ mod tests {
             (level < 3 || matches!(level, 4..7) && is_whole && write && named && wait == 0)
                 && match wait {
                     ACROSS => is_whole && write && named,
-                    LULLS => !split && !covers && !write && !transaction && (named || !retried),
+                    LULLS | STAGES | ROUND => !split && !covers && !write && !transaction && (named || !retried),
                     LISTENS => is_whole && !write && !transaction && (named || !retried),
                     _ => is_wait && forms < 2 && (write || !needs_write) && (named || !needs_name),
                 }

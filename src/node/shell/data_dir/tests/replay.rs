@@ -109,7 +109,7 @@ fn applied_indexes(replica: &Replica) -> Vec<u64> {
     let request = request_of(&[b"GET", b"k"]);
     let mut spans = Vec::new();
     parse_array(&request, &mut spans).unwrap();
-    let at = ReadAt { clock: LogTime(1), resp3: false, selection: Selection::DEFAULT };
+    let at = ReadAt::new(LogTime(1), Selection::DEFAULT);
     let mut reply = Vec::new();
     assert_ne!(replica.keyspace().unwrap().read(Args::new(&request, &spans), at, &mut reply), Read::Unsettled);
     let reply = String::from_utf8(reply).unwrap();

@@ -3,6 +3,7 @@
 mod all_keys;
 mod messages;
 mod reads;
+mod rounds;
 
 use super::*;
 

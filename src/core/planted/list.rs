@@ -1,22 +1,4 @@
-//! Planted bugs for mutation testing, which show that the test suite catches them (`tests/planted-bugs`). Only debug builds have them: in
-//! a release build, [`is`] is the constant `false`.
-//!
-//! Each bug is one condition at the place that enforces the rule it breaks. The environment variable `PONTOON_PLANTED`
-//! selects one bug for the lifetime of a process, by the name of its variant: `lane-ignored` for `LaneIgnored`.
-
-/// Defines [`Bug`], and the list of all its variants.
-macro_rules! bugs {
-    ($($(#[$doc:meta])+ $bug:ident,)+) => {
-        /// A deliberate violation of one rule.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Bug {
-            $($(#[$doc])+ $bug,)+
-        }
-
-        #[cfg(debug_assertions)]
-        const ALL: &[Bug] = &[$(Bug::$bug,)+];
-    };
-}
+//! The planted bugs, each with the fault that it causes.
 
 bugs! {
     /// After a restart, new entries are applied before the older ones that are still on disk.
@@ -652,10 +634,10 @@ bugs! {
     TopicsExceedNode,
     /// A deferred message is sent although an earlier write of its client is unanswered.
     MessageOvertakesWrite,
-/// At order limit `all`, a write is sent although an earlier message of its client is unanswered.
-WriteOvertakesMessage,
-/// At order limit `all`, commands over several keys are split.
-CommandSplit,
+    /// At order limit `all`, a write is sent although an earlier message of its client is unanswered.
+    WriteOvertakesMessage,
+    /// At order limit `all`, commands over several keys are split.
+    CommandSplit,
     /// A client's deferred messages are sent together although they use the lanes of different sharded channels.
     ShardedMessagesRace,
     /// At the order limit `all`, a deferred message is sent although a request before it has failed.
@@ -688,26 +670,4 @@ CommandSplit,
     CopyVotesForShorterLog,
     /// A Tarantool server that is alone in its replica set leads a group of several.
     TarantoolLoneServerLeads,
-}
-
-/// Whether this bug is active. Always `false` in a release build.
-#[cfg(not(debug_assertions))]
-#[inline(always)]
-pub const fn is(_: Bug) -> bool {
-    false
-}
-
-/// Whether this bug is active.
-///
-/// # Panics
-/// If the variable names an unknown bug, because a passing test would then prove nothing.
-#[cfg(debug_assertions)]
-pub fn is(bug: Bug) -> bool {
-    use std::sync::LazyLock;
-    static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
-        let name = std::env::var("PONTOON_PLANTED").ok()?;
-        let found = ALL.iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', "")));
-        Some(*found.unwrap_or_else(|| panic!("no bug is called `{name}`; there are {ALL:?}")))
-    });
-    *CHOSEN == Some(bug)
 }
