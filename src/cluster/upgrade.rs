@@ -9,6 +9,8 @@ use prometheus_client::registry::Registry;
 
 use crate::protocol::internal::control::{NodeReport, ProxyReport};
 use crate::protocol::prose::size;
+use crate::protocol::reports::memory::{CacheLimit, OwnLimits};
+use crate::topology::gates::DIVIDED_MACHINES_FROM;
 use crate::topology::{Catalog, Level, NodeName, Release, ShardId, ShardName};
 
 /// Registers the `build_info` metric with this process's release.
@@ -91,6 +93,33 @@ pub fn outgrown_limits<'a>(catalog: &Catalog, reports: impl Iterator<Item = &'a 
     lines
 }
 
+/// Describes the nodes whose data exceeds the share of their machine that this feature level leaves them.
+pub fn outgrown_shares<'a>(
+    catalog: &Catalog,
+    level: Level,
+    reports: impl Iterator<Item = &'a NodeReport>,
+) -> Vec<String> {
+    let begins_to_divide = catalog.level < DIVIDED_MACHINES_FROM && level >= DIVIDED_MACHINES_FROM;
+    let Some(file) = catalog.accepted().filter(|_| begins_to_divide) else { return Vec::new() };
+    let limit_bytes = catalog.memory.config.limit_bytes;
+    let describe = |report: &NodeReport| {
+        let (node, before, nodes) = (&report.node, report.own_limits?, file.nodes_on_host_of(&report.node));
+        let share = before.machine?.divided(report.placement.machine_memory_bytes, nodes);
+        let after = OwnLimits { machine: Some(share), ..before };
+        let is_cache = after.unconfigured_machine(limit_bytes).is_some_and(|it| it.cache_limit == CacheLimit::InForce);
+        let room_bytes = if is_cache { share.cache_limit_bytes() } else { after.plan(limit_bytes)?.data_bytes_max() };
+        (after != before && report.memory_bytes > room_bytes).then(|| {
+            let [data, room] = [report.memory_bytes, room_bytes].map(size);
+            let effect = if is_cache { "evict keys" } else { "refuse writes" };
+            format!(
+                "node `{node}` has {data} of data, but its share of a machine with {nodes} nodes would hold {room}, so it would \
+                 {effect}: restart it with a sufficient --total-memory"
+            )
+        })
+    };
+    reports.filter_map(describe).collect()
+}
+
 /// A shard of which the node may still lack data from before the upgrade.
 fn unloaded_shard<'a>(catalog: &'a Catalog, report: &'a NodeReport) -> Option<&'a ShardName> {
     let is_loaded = |id| report.replicas.iter().any(|it| it.replica == id && !it.activity.is_unraised);
@@ -149,6 +178,27 @@ mod tests {
         assert!(["evict 60.0 MiB", "170mb", "--allow-eviction"].iter().all(|it| of_cache.contains(it)), "{of_cache}");
         let of_store = check(Noeviction, &report(160, 100));
         assert!(of_store.contains("170mb") && !of_store.contains("--allow"), "{of_store}");
+    }
+
+    #[test]
+    fn a_node_that_has_more_than_its_share_of_a_machine_holds_the_upgrade_back() {
+        let mut catalog = Catalog { level: Level::OLDEST, ..catalog(Noeviction) };
+        catalog.config_text += "[[node]]\nname = 'n2'\naddr = 'h:2'\n";
+        for (cache_limit, data_mib, expected) in [
+            (CacheLimit::None, 600, None),
+            (CacheLimit::None, 900, Some("refuse writes")),
+            (CacheLimit::InForce, 700, Some("evict keys")),
+        ] {
+            let machine = Some(crate::protocol::reports::memory::MachineShare { bytes: 2000 << 20, cache_limit });
+            let own_limits = Some(OwnLimits { machine, ..OwnLimits::default() });
+            let mut report = NodeReport { own_limits, memory_bytes: data_mib << 20, ..report(0, 0) };
+            report.placement.machine_memory_bytes = 2000 << 20;
+            let text = outgrown_shares(&catalog, Level::NEWEST, [&report].into_iter()).concat();
+            assert!(
+                expected.map_or(text.is_empty(), |it| text.contains(it) && text.contains("--total-memory")),
+                "{text}"
+            );
+        }
     }
 
     #[test]

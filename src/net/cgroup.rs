@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 /// Version 1 writes "no limit" as a number close to `i64::MAX`.
 const UNLIMITED_FROM: u64 = 1 << 60;
+/// The part of a machine's memory that must stay available.
+const RESERVE_PERCENT: u64 = 15;
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of cgroups that are searched for processes.
 const SEARCHED_MAX: usize = 1024;
 
@@ -24,10 +27,25 @@ pub fn machine_memory_bytes() -> u64 {
     BYTES.unwrap_or(0)
 }
 
+/// What all processes of the machine can still allocate. Only Linux tells.
+pub fn available_memory_bytes() -> Option<u64> {
+    read_meminfo("MemAvailable:")
+}
+
+/// A process that uses so much memory must stop growing while less than the result is available on its machine. It is never more than
+/// the process has, so that a small one keeps working on a busy machine.
+pub fn machine_reserve_bytes(machine_bytes: u64, own_bytes: u64) -> u64 {
+    (machine_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX).min(own_bytes)
+}
+
 #[cfg(not(target_os = "macos"))]
 fn read_machine_memory() -> Option<u64> {
+    read_meminfo("MemTotal:")
+}
+
+fn read_meminfo(row: &str) -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix(row))?.split_whitespace().next()?;
     Some(kib.parse::<u64>().ok()? << 10)
 }
 

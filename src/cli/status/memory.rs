@@ -16,6 +16,7 @@ use crate::topology::{NodeName, ShardName};
 
 const SHORT: &str =
     "the container is nearly full, so writes that add data fail: delete keys, or give the node more memory";
+const MACHINE_FULL: &str = "the machine has almost no memory available, so writes that add data fail: stop other programs there, or delete keys";
 const CRITICAL: &str = "the container is nearly full, and memory is critical, so only requests that add nothing work: \
                         delete keys, or give the node more memory";
 
@@ -94,7 +95,11 @@ impl MemoryStatus {
                 machine_caches.entry(machine.bytes).or_default().push(report.node.clone());
             }
             if let Some(working) = report.working_memory.filter(|it| it.is_short) {
-                let warning = if working.is_critical { CRITICAL } else { SHORT };
+                let warning = match working {
+                    _ if working.is_machine_full => MACHINE_FULL,
+                    _ if working.is_critical => CRITICAL,
+                    _ => SHORT,
+                };
                 warnings.entry(warning.to_owned()).or_default().push(report.node.clone());
             }
             let plan = report.own_limits.and_then(|limits| limits.plan(record.config.limit_bytes));

@@ -6,7 +6,7 @@ use super::gather::Gathered;
 use crate::cluster::scheduler::caught_up::is_caught_up;
 use crate::cluster::scheduler::suspects::Suspects;
 use crate::cluster::security::lockouts;
-use crate::cluster::upgrade::{hindrances, outgrown_limits};
+use crate::cluster::upgrade::{hindrances, outgrown_limits, outgrown_shares};
 use crate::protocol::internal::frame::Role;
 use crate::protocol::prose::{date, named};
 use crate::protocol::reports::backups::BackupReport;
@@ -197,7 +197,8 @@ pub fn next_step(gathered: &Gathered, catalog: &Catalog) -> Option<String> {
             Some(Needed { reason, is_permanent: true }) => format!("{replace}; {reason}"),
         });
     }
-    let obstacles = lockouts(catalog, newest, gathered.reports());
+    let mut obstacles = lockouts(catalog, newest, gathered.reports());
+    obstacles.extend(outgrown_shares(catalog, newest, gathered.reports()));
     Some(match (lagging(gathered, newest), lagging_backups(gathered)) {
         (Some(proxies), _) => format!("start the proxies with release {own}: {proxies}"),
         (None, Some(backups)) => format!("restart `pontoon backup` with release {own}: {backups}"),

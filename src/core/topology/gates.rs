@@ -54,6 +54,8 @@ gates! {
         ROUNDS_FROM,
         /// The tables of databases other than the first count against the limit on data.
         COUNTED_TABLES_FROM,
+        /// The nodes of one host divide the memory of a machine without a cgroup limit.
+        DIVIDED_MACHINES_FROM,
     }
 }
 

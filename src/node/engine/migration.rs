@@ -9,7 +9,7 @@ use crate::node::answers::Answers;
 use crate::node::limits::disk_room::Room;
 use crate::node::migration::{Bucket, MoveRoom, RoomRequest, Waits, encoded};
 use crate::protocol::internal::frame::{Kind, split_numbered};
-use crate::protocol::internal::migration::{MoveBody, MoveMessage};
+use crate::protocol::internal::migration::{MoveBody, MoveMessage, RoomAnswer};
 use crate::topology::{LogTime, NodeName, ReplicaId, ShardId};
 
 /// The most messages between two leaders on this node that are delivered in one batch.
@@ -59,6 +59,7 @@ impl Engine {
         if exports.any(|export| is_elsewhere(export.to)) {
             self.moves.room.note_freeing(now);
         }
+        self.moves.room.expire(now);
     }
 
     /// Handles a migration message from another node.
@@ -81,8 +82,9 @@ impl Engine {
             let source = catalog.shard(from).zip(self.peers.homes().get(&me));
             let is_local = source.is_some_and(|(source, node)| source.any_replica_on(node).is_some());
             let request = RoomRequest { from, to: shard, held_bytes, more_bytes, is_local, kind, arrived_bytes };
-            let answer = MoveBody::Room(self.moves.room.reserve(request, &self.shared.memory, now));
-            replica.share_mut().count_imports(self.moves.room.evicts_for(shard));
+            let answer = self.moves.room.reserve(request, &self.shared.memory, now);
+            replica.share_mut().count_imports(answer == RoomAnswer::NoLimit || self.moves.room.evicts_for(shard));
+            let answer = MoveBody::Room(answer);
             return self.post_moves(vec![(message.replica, encoded(from, (shard, me), message.id, answer))]);
         }
         // Start no import on a nearly full disk, and pause those in progress on a full one. The source retries.

@@ -44,7 +44,7 @@ impl Drop for IntakePromise {
     }
 }
 
-/// The part of a full cache's limit that an arriving replica will get. The other replicas evict down to the rest, until this is dropped.
+/// The part of a full cache's limit that an arriving replica or a copy of slots will get. The other replicas evict down to the rest, until this is dropped.
 #[derive(Debug)]
 pub struct CacheShare {
     memory: Memory,
@@ -52,16 +52,22 @@ pub struct CacheShare {
 }
 
 impl CacheShare {
-    /// Divides the limit in proportion to the sizes. `None` unless the node is a cache whose limit is too low for both.
+    /// Divides the limit in proportion to the sizes. `None` unless the limit is too low for both, and eviction can make the room.
     pub fn set_aside(memory: &Memory, arriving_bytes: u64, other_bytes: u64) -> Option<Self> {
         let limit_bytes = memory.divisible_bytes();
         let all_bytes = arriving_bytes.saturating_add(other_bytes);
-        if !memory.is_cache() || limit_bytes == 0 || all_bytes <= limit_bytes {
+        if !memory.evicts() || limit_bytes == 0 || all_bytes <= limit_bytes {
             return None;
         }
         let bytes = (u128::from(limit_bytes) * u128::from(arriving_bytes) / u128::from(all_bytes)) as u64;
+        let unevictable_bytes = other_bytes.saturating_sub(memory.evictable_bytes());
+        (memory.is_cache() || unevictable_bytes <= limit_bytes - bytes).then(|| Self::of(memory, bytes))
+    }
+
+    /// Lowers the limit by so much.
+    pub fn of(memory: &Memory, bytes: u64) -> Self {
         memory.set_aside(bytes.cast_signed());
-        Some(Self { memory: memory.clone(), bytes })
+        Self { memory: memory.clone(), bytes }
     }
 
     pub const fn bytes(&self) -> u64 {

@@ -55,6 +55,7 @@ use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
 use crate::protocol::reports::memory::{CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
 use crate::protocol::resp::request::{Args, Span};
+use crate::topology::gates::DIVIDED_MACHINES_FROM;
 use crate::topology::{Catalog, EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
 
 /// How far writes may be ahead of eviction, unless the plan allows less. Those in flight have a limit of their own.
@@ -180,11 +181,21 @@ impl Memory {
 
     /// Sets the node's share of its machine's memory. Zero means that it is unknown.
     pub fn share_machine(&self, bytes: u64) {
-        self.change(|settings| std::mem::replace(&mut settings.machine_bytes, bytes) != bytes);
+        self.divide_machine(bytes, bytes);
+    }
+
+    /// The same, with a smaller share from the feature level at which the nodes of a host divide their machine.
+    pub fn divide_machine(&self, bytes: u64, divided_bytes: u64) {
+        self.change(|settings| {
+            (settings.machine_bytes, settings.divided_machine_bytes) = (bytes, divided_bytes);
+            true
+        });
     }
 
     /// Sets the catalog's limit and policy, unless those of a newer revision are set. Returns whether they or their effect changed.
     pub fn follow(&self, catalog: &Catalog) -> bool {
+        let divides = catalog.level >= DIVIDED_MACHINES_FROM;
+        self.change(|settings| divides && !std::mem::replace(&mut settings.divides_machine, true));
         self.adopt(catalog.memory, catalog.revision, catalog.pauses_eviction())
     }
 
@@ -481,9 +492,15 @@ impl Memory {
         self.0.node.index_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
     }
 
-    /// By how much one build may grow an index. All replicas may build at once. Keys are evicted for indexes until those
-    /// hold half of the limit.
+    /// By how much one build may grow an index. All replicas may build at once, and no build makes the node short.
     pub fn index_room_bytes(&self) -> u64 {
+        let free = |plan: MemoryPlan| plan.reclaiming_bytes().saturating_sub(self.permits().gauge().used_bytes());
+        let room_bytes = self.index_room_below_limit().min(self.plan().map_or(u64::MAX, free));
+        room_bytes / self.0.node.replicas.load(Relaxed).max(1)
+    }
+
+    /// Keys are evicted for indexes until those hold half of the limit.
+    fn index_room_below_limit(&self) -> u64 {
         let limit = self.limit_bytes();
         if limit == 0 {
             return u64::MAX;
@@ -496,7 +513,7 @@ impl Memory {
             (usable_bytes + self.evictable_bytes()).saturating_sub(self.used_bytes())
         };
         let below_half_bytes = (limit / 2).saturating_sub(self.0.node.index_bytes.load(Relaxed));
-        free_bytes.max(freeable_bytes.min(below_half_bytes)) / self.0.node.replicas.load(Relaxed).max(1)
+        free_bytes.max(freeable_bytes.min(below_half_bytes))
     }
 
     pub fn index_copy_bytes(&self) -> usize {
@@ -669,6 +686,31 @@ mod tests {
             assert_eq!([memory.limit_bytes(), memory.report().limit_bytes()], [limit_bytes; 2]);
             assert_eq!(memory.report().cgroup, None);
         }
+    }
+
+    #[test]
+    fn the_nodes_of_a_host_divide_its_machine_once_the_feature_level_allows() {
+        let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        let file = crate::topology::ShardsConfig::parse(text, "f").unwrap();
+        let mut catalog = Catalog::found(crate::topology::ClusterId(1), 0, &file, &Default::default());
+        let memory = Memory::new(0);
+        memory.divide_machine(900 << 20, 300 << 20);
+        for (level, mib) in [(Level::OLDEST, 900), (Level::NEWEST, 300)] {
+            catalog.level = level;
+            memory.follow(&catalog);
+            assert_eq!(memory.plan().map(MemoryPlan::container_bytes), Some(mib << 20));
+        }
+    }
+
+    #[test]
+    fn an_index_grows_only_into_free_memory_even_without_a_limit() {
+        let memory = Memory::new(0);
+        memory.share_machine(1000 << 20);
+        let rooms = [700, 900].map(|used_mib| {
+            memory.permits().gauge().record(used_mib << 20, Default::default());
+            memory.index_room_bytes() >> 20
+        });
+        assert_eq!(rooms, [105, 0]);
     }
 
     #[test]

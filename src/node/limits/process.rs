@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::net::cgroup::{available_memory_bytes, machine_memory_bytes, machine_reserve_bytes};
 use crate::net::gauge::{Anchor, read_process_bytes, read_purging_above};
 use crate::net::usage::resident_and_anonymous_bytes;
 use crate::net::{Allocator, Moment};
@@ -54,10 +55,22 @@ fn used_bytes() -> u64 {
     read_process_bytes() / NODES.load(Relaxed).max(1)
 }
 
+/// What must be added to a node's used memory, so that it becomes short when its machine is down to the reserve. Far from that, nothing
+/// is added, or the node's offer would follow every other program.
+fn crowded_bytes(plan: MemoryPlan, own_bytes: u64, machine_bytes: u64, available_bytes: u64) -> u64 {
+    let reserve_bytes = machine_reserve_bytes(machine_bytes, own_bytes);
+    if available_bytes >= 2 * reserve_bytes {
+        return 0;
+    }
+    (plan.tight_bytes() + reserve_bytes).saturating_sub(own_bytes + available_bytes)
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryReading {
     /// Anonymous resident memory, and what the kernel charges besides. It is measured only in a container.
     pub resident_bytes: u64,
+    /// How much of its plan it cannot use, because other processes have filled its machine. That counts as used.
+    pub crowded_bytes: u64,
     pub anchor: Anchor,
     pub allocated_bytes: u64,
     /// The free space in partly used pages.
@@ -79,6 +92,9 @@ impl MemoryGauge {
             self.statistics_at = now;
             self.last.allocated_bytes = Allocator::allocated_bytes() / nodes;
             self.last.waste_bytes = (Allocator::active_bytes() / nodes).saturating_sub(self.last.allocated_bytes);
+            let crowded =
+                |plan| Some(crowded_bytes(plan, used_bytes(), machine_memory_bytes(), available_memory_bytes()?));
+            self.last.crowded_bytes = plan.filter(|plan| plan.is_of_machine()).and_then(crowded).unwrap_or(0);
         }
         self.last.resident_bytes = plan.map_or(0, |plan| self.resident_bytes(plan, data_bytes, now));
         self.last.anchor = Anchor::now(NODES.load(Relaxed).max(1) as u32);
@@ -90,11 +106,32 @@ impl MemoryGauge {
         // A machine has no share for data that the free pages would take from requests, until it is half full.
         let lendable_bytes = if plan.is_of_machine() { bytes } else { plan.unused_bytes(data_bytes) };
         let limits_lending = bytes + lendable_bytes > plan.tight_bytes();
-        if bytes > plan.tight_bytes() || limits_lending && now.since(self.purged_at) >= LENDING_INTERVAL {
+        if bytes + self.last.crowded_bytes > plan.tight_bytes()
+            || limits_lending && now.since(self.purged_at) >= LENDING_INTERVAL
+        {
             Allocator::purge();
             self.purged_at = now;
             return used_bytes();
         }
         bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::limits::memory::Memory;
+
+    #[test]
+    fn a_full_machine_makes_a_node_short_unless_the_node_is_small() {
+        let memory = Memory::default();
+        memory.share_machine(4000 << 20);
+        let plan = memory.plan().unwrap();
+        for (own_mib, available_mib, is_short) in [(900, 599, true), (900, 601, false), (50, 51, false), (50, 49, true)]
+        {
+            let crowded = crowded_bytes(plan, own_mib << 20, 4000 << 20, available_mib << 20);
+            assert_eq!((own_mib << 20) + crowded > plan.tight_bytes(), is_short, "{own_mib}, {available_mib}");
+        }
+        assert_eq!(crowded_bytes(plan, 900 << 20, 4000 << 20, 1200 << 20), 0);
     }
 }

@@ -12,6 +12,9 @@ pub struct Settings {
     pub cgroup: Option<CgroupShare>,
     /// The node's share of its machine's memory, which counts only without a cgroup. Zero means that it is unknown.
     pub machine_bytes: u64,
+    /// The same once the nodes of its host divide the machine, and whether the feature level has them do that.
+    pub divided_machine_bytes: u64,
+    pub divides_machine: bool,
     pub cluster: MemoryRecord,
     /// Where `cluster` is from. Engines adopt a catalog at different times, and a late one must not undo a newer setting.
     pub revision: Revision,
@@ -27,7 +30,8 @@ pub struct Settings {
 impl Settings {
     pub fn own_limits(&self) -> OwnLimits {
         let has_machine = self.cgroup.is_none() && self.machine_bytes > 0;
-        let machine = has_machine.then_some(MachineShare { bytes: self.machine_bytes, cache_limit: CacheLimit::None });
+        let bytes = if self.divides_machine { self.divided_machine_bytes } else { self.machine_bytes };
+        let machine = has_machine.then_some(MachineShare { bytes, cache_limit: CacheLimit::None });
         let own = OwnLimits { set_bytes: self.own_limit_bytes, cgroup: self.cgroup, machine };
         own.under(self.cluster.config)
     }

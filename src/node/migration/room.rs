@@ -4,13 +4,17 @@
 //! really free (M26). Until it has arrived, its copy counts only here, so it neither refuses a write nor evicts a key.
 //!
 //! A full cache never has free memory. So as a last resort, evictable keys count as room for the moves of an edit. Such a copy counts
-//! as data while it arrives, and so evicts the keys whose place it takes. Under an `allkeys` policy, every copy does so at once.
+//! as data while it arrives, and so evicts the keys whose place it takes. Under an `allkeys` policy, every copy from another node does so at once.
+//!
+//! A copy within a cache's node adds nothing in the end, so it needs only free memory. If that is too little, the cache lowers its limit step by
+//! step, which shrinks the batch too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::net::{Moment, lock};
+use crate::node::limits::intake::CacheShare;
 use crate::node::limits::memory::Memory;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::{FREE_COPY_BYTES, ReserveKind, RoomAnswer, filled_bytes_max};
@@ -22,6 +26,9 @@ const PROMISE_LASTS: Duration = Duration::from_secs(5);
 const EVICT_AFTER: Duration = Duration::from_secs(3);
 /// Slots that are leaving may be stuck, so they delay that only for this long.
 const EVICT_AFTER_MAX: Duration = Duration::from_secs(20);
+
+/// A step that lowers a cache's limit takes at least 1/N of it.
+const STEP_ONE_IN: u64 = 32;
 
 /// What a source asks of one node of its target.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +56,7 @@ struct State {
     freeing_at: Moment,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct Promise {
     bytes: u64,
     /// The part of that which has not arrived, so that the gauge does not show it.
@@ -57,11 +64,32 @@ struct Promise {
     until: Moment,
     refused_since: Option<Moment>,
     evicts: bool,
+    /// The steps by which a cache has lowered its limit for a local copy, and when it took the last one.
+    steps: Vec<CacheShare>,
+    stepped_at: Option<Moment>,
+}
+
+impl Promise {
+    /// Takes another step, unless the gauge may not show the last one yet. Each evicted byte of the batch counts twice.
+    fn make_room(&mut self, missing_bytes: u64, memory: &Memory, now: Moment) {
+        let is_due = self.stepped_at.or(self.refused_since).is_some_and(|at| now.since(at) >= EVICT_AFTER);
+        if is_due && memory.limit_bytes() > 0 {
+            let unused_bytes = memory.limit_bytes().saturating_sub(memory.used_bytes());
+            let bytes = unused_bytes + missing_bytes / 2 + memory.limit_bytes() / STEP_ONE_IN;
+            self.steps.push(CacheShare::of(memory, bytes));
+            self.stepped_at = Some(now);
+        }
+    }
 }
 
 impl MoveRoom {
     pub fn note_freeing(&self, now: Moment) {
         lock(&self.0).freeing_at = now;
+    }
+
+    /// Ends the promises that were not renewed, which gives a cache its whole limit back.
+    pub fn expire(&self, now: Moment) {
+        lock(&self.0).promises.retain(|_, promise| now < promise.until);
     }
 
     /// Whether a move to this shard counts on eviction.
@@ -97,7 +125,9 @@ impl MoveRoom {
         // A batch in flight is given up only if its arrival would take the node past the limit itself.
         let is_renewal = more_bytes == 0;
         let was_evicting = promise.evicts;
-        if !is_renewal {
+        if memory.is_cache() {
+            promise.evicts = !is_local;
+        } else if !is_renewal {
             let has_waited = promise.refused_since.is_some_and(|since| {
                 now.since(since.max(*freeing_at)) >= EVICT_AFTER || now.since(since) >= EVICT_AFTER_MAX
             });
@@ -106,7 +136,7 @@ impl MoveRoom {
             promise.evicts =
                 kind == ReserveKind::Evicting && (promise.evicts || is_stuck) || planted::is(Bug::MoveEvictsEarly);
         }
-        let evictable_bytes = if promise.evicts || memory.is_cache() { memory.evictable_bytes() } else { 0 };
+        let evictable_bytes = if promise.evicts { memory.evictable_bytes() } else { 0 };
         let bytes_max = if is_renewal { limit_bytes } else { filled_bytes_max(limit_bytes) };
         let free_bytes = bytes_max.saturating_sub(memory.used_bytes().saturating_sub(evictable_bytes));
         let is_small_copy = is_local && total_bytes <= FREE_COPY_BYTES;
@@ -116,17 +146,21 @@ impl MoveRoom {
             || is_local && is_renewal
             || is_small_copy;
         let awaited_bytes = unarrived_bytes.saturating_add(more_bytes);
-        let fits_memory = plan.is_none_or(|plan| {
+        let missing_bytes = plan.map_or(0, |plan| {
             let promised_bytes = promises.values().map(|it| it.awaited_bytes).fold(awaited_bytes, u64::saturating_add);
             let used_bytes = memory.permits().gauge().used_bytes() + memory.intake().promised_bytes();
             let mark_bytes = if is_small_copy { plan.critical_bytes() } else { plan.tight_bytes() };
             // Evicted keys count as room only while the memory that they free really shows. The batch keeps its own keys alive.
             let freed_bytes = evictable_bytes.saturating_sub(if is_local { wanted_bytes } else { 0 });
-            used_bytes <= mark_bytes && promised_bytes <= mark_bytes - used_bytes + freed_bytes
+            (used_bytes + promised_bytes.saturating_sub(freed_bytes)).saturating_sub(mark_bytes)
         });
-        let fits = fits_limit && (fits_memory || awaited_bytes == 0);
+        let fits = fits_limit && (missing_bytes == 0 || awaited_bytes == 0);
         if !is_renewal {
             promise.refused_since = promise.refused_since.or(Some(now)).filter(|_| !fits);
+            // The batches in flight free their memory by themselves.
+            if !fits && is_local && total_bytes == more_bytes && memory.is_cache() {
+                promise.make_room(missing_bytes, memory, now);
+            }
         }
         promise.evicts &= fits || was_evicting;
         promise.bytes = if fits { wanted_bytes } else { held_bytes };
@@ -258,6 +292,29 @@ mod tests {
         assert_eq!(largest_mib(EvictionPolicy::Noeviction, false, false), None);
         assert_eq!(largest_mib(EvictionPolicy::Noeviction, true, false), Some(100));
         assert_eq!(largest_mib(EvictionPolicy::AllkeysLru, false, false), Some(700));
-        assert_eq!(largest_mib(EvictionPolicy::AllkeysLru, false, true), Some(350));
+        assert_eq!(largest_mib(EvictionPolicy::AllkeysLru, false, true), Some(100));
+    }
+
+    #[test]
+    fn a_cache_evicts_for_a_local_copy_only_until_that_fits_its_free_memory() {
+        use crate::topology::config::{EvictionPolicy, MemoryConfig};
+        use crate::topology::{MemoryRecord, Revision};
+        let (memory, room) = (Memory::default(), MoveRoom::default());
+        memory.share_machine(1000 << 20);
+        let config = MemoryConfig { limit_bytes: 600 << 20, policy: EvictionPolicy::AllkeysLru, ..Default::default() };
+        memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
+        let at = |second| Moment::at(Duration::from_secs(second));
+        // The batch is all the data, and the node is short above 850 MiB.
+        let granted_at = (0..20).find(|second| {
+            let more_bytes = memory.limit_bytes();
+            memory.account(memory.used_bytes(), more_bytes);
+            memory.permits().gauge().record(more_bytes + (50 << 20), crate::net::gauge::Anchor::default());
+            let (from, to, kind) = (ShardId(1), ShardId(2), ReserveKind::Evicting);
+            let request = RoomRequest { from, to, held_bytes: 0, more_bytes, is_local: true, kind, arrived_bytes: 0 };
+            room.reserve(request, &memory, at(*second)) == RoomAnswer::Reserved
+        });
+        assert_eq!((granted_at, memory.limit_bytes() >> 20, room.evicts_for(ShardId(2))), (Some(4), 381, false));
+        room.expire(at(9));
+        assert_eq!(memory.limit_bytes(), 600 << 20);
     }
 }

@@ -549,10 +549,8 @@ impl Replica {
     fn account(&mut self) {
         let machine = self.log.machine();
         let aside_bytes = self.migration.aside_bytes(machine);
-        let evicts = || {
-            self.admission.memory().is_cache()
-                || self.share.counts_imports() && machine.keyspace().is_some_and(|it| it.imports().next().is_some())
-        };
+        let evicts =
+            || self.share.counts_imports() && machine.keyspace().is_some_and(|it| it.imports().next().is_some());
         // Otherwise room was reserved for the copies of a move, and they must not make the node look full.
         let is_reserved = aside_bytes > 0 && !evicts();
         let data_bytes = machine.bytes() + if is_reserved { 0 } else { aside_bytes };

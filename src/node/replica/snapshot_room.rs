@@ -166,6 +166,18 @@ mod tests {
     }
 
     #[test]
+    fn a_volatile_cache_makes_room_only_if_enough_of_its_keys_expire() {
+        use crate::node::limits::weight::Weight;
+        for (evictable_bytes, share_bytes) in [(300, Some(400)), (299, None)] {
+            let (memory, mut cache, mut room) = (Memory::new(1000), MemoryRecord::default(), SnapshotRoom::default());
+            cache.config.policy = EvictionPolicy::VolatileLru;
+            memory.configure(cache, Revision(1));
+            memory.reweigh(&Weight::default(), &Weight { data_bytes: 900, evictable_bytes, ..Weight::default() });
+            assert_eq!((room.reserve(need(600, 500), &memory, at(0)), room.share_bytes()), (Err(100), share_bytes));
+        }
+    }
+
+    #[test]
     fn a_transfer_that_ran_out_of_memory_is_repeated_ever_more_rarely_unless_more_is_free() {
         let memory = Memory::default();
         let mut room = SnapshotRoom::default();

@@ -62,6 +62,7 @@ impl Offers {
             limit_bytes: work.0,
             is_short: pressure == Pressure::Full,
             is_critical,
+            is_machine_full: pressure == Pressure::Full && self.reading.crowded_bytes > 0,
             lowered_limit_bytes: self.lowered_limit.bytes(),
         })
     }
@@ -75,7 +76,8 @@ impl Offers {
         // Running requests have a share of their own. What they have borrowed beyond it is not free for data.
         let running_bytes =
             memory.plan().map_or(0, |plan| memory.fork_pool().held_bytes().min(plan.reserved_work_bytes()));
-        memory.permits().gauge().record(reading.resident_bytes.saturating_sub(running_bytes), reading.anchor);
+        let used_bytes = reading.resident_bytes.saturating_sub(running_bytes) + reading.crowded_bytes;
+        memory.permits().gauge().record(used_bytes, reading.anchor);
     }
 
     /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
@@ -175,7 +177,8 @@ impl Offers {
         }
         match (before.pressure == Pressure::Full, self.own.pressure == Pressure::Full) {
             (false, true) => {
-                tracing::warn!(resident_mib, "the container is nearly full: refusing writes that add data")
+                let what = if self.reading.crowded_bytes > 0 { "machine" } else { "container" };
+                tracing::warn!(resident_mib, "the {what} is nearly full: refusing writes that add data")
             }
             (true, false) => tracing::info!(resident_mib, "the container has free memory again: accepting all writes"),
             _ => {}

@@ -13,12 +13,16 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
 use crate::keyspace::{Commit, Keyspace, Loader, ReadError, SnapshotError};
 use crate::net::Entropy;
+use crate::net::cgroup::{available_memory_bytes, machine_memory_bytes, machine_reserve_bytes};
+use crate::net::usage::resident_and_anonymous_bytes;
 use crate::node::tier::ReplicaStore;
+use crate::protocol::prose::size;
 use crate::storage::store::encrypted::EncryptedStore;
 use crate::storage::store::lsm::{StoreOptions, Stores};
 use crate::storage::{StorageError, parallel};
@@ -32,6 +36,7 @@ const DEFAULT_PARENT: &str = "/var/tmp";
 const DEFAULT_MEMORY_BYTES: u64 = 128 << 20;
 /// How much of a snapshot is parsed between two looks at the size of its batch. Small keys take several times as much memory.
 const PARSED_BYTES: usize = 1 << 20;
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The most stores that are written at once.
 const THREADS_MAX: usize = 4;
 /// Well below the usual limits of a shell.
@@ -63,13 +68,15 @@ pub struct WorkOptions {
     pub memory_bytes: u64,
 }
 
-/// A failure of the local disk. It says nothing about the data that is being replayed.
+/// A failure of the local disk, or a lack of memory. It says nothing about the data that is being replayed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WorkError {
     #[error("the working directory is full: {0}; free up space, or name a larger one with --work-dir")]
     Full(StorageError),
     #[error("the working directory cannot be used: {0}; name another with --work-dir")]
     Unusable(String),
+    #[error("the data does not fit this machine, which has only {} of memory left; run this on one with more", size(*.0))]
+    NoMemory(u64),
 }
 
 impl WorkError {
@@ -101,12 +108,21 @@ pub struct Workspace {
     last_number: u64,
     /// What the last spill could not drop, such as queues. It does not count, or every entry could cause another spill.
     kept_bytes: u64,
+    memory_checked_at: Instant,
 }
 
 impl Workspace {
     pub fn new(WorkOptions { parent, memory_bytes }: &WorkOptions) -> Self {
         let (directory, memory_bytes) = (Arc::new(WorkDirectory::below(parent)), *memory_bytes);
-        Self { directory, memory_bytes, stores: None, created: Vec::new(), last_number: 0, kept_bytes: 0 }
+        Self {
+            directory,
+            memory_bytes,
+            stores: None,
+            created: Vec::new(),
+            last_number: 0,
+            kept_bytes: 0,
+            memory_checked_at: Instant::now(),
+        }
     }
 
     pub const fn directory(&self) -> &Arc<WorkDirectory> {
@@ -121,6 +137,7 @@ impl Workspace {
         let (mut loader, mut store) = (Loader::storing(), None);
         for part in parts {
             for bytes in part?.chunks(PARSED_BYTES) {
+                self.check_memory()?;
                 if let Err(error) = loader.push(bytes) {
                     return Ok(Err(error));
                 }
@@ -136,6 +153,17 @@ impl Workspace {
             checkpoint(keyspace, store)?;
         }
         Ok(loaded)
+    }
+
+    /// Fails before the machine runs out of memory, and a little before a node on it would refuse writes.
+    pub fn check_memory(&mut self) -> Result<(), WorkError> {
+        if self.memory_checked_at.elapsed() < MEMORY_CHECK_INTERVAL {
+            return Ok(());
+        }
+        self.memory_checked_at = Instant::now();
+        let reserve_bytes = machine_reserve_bytes(machine_memory_bytes(), resident_and_anonymous_bytes().1);
+        let left_bytes = available_memory_bytes().filter(|bytes| *bytes < reserve_bytes + reserve_bytes / 4);
+        left_bytes.map_or(Ok(()), |bytes| Err(WorkError::NoMemory(bytes)))
     }
 
     /// Whether it is time to [spill](Self::spill) these keyspaces. Those that are not tiered do not count.

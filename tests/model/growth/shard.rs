@@ -148,15 +148,15 @@ impl Shard {
 
     /// Whether the estimate of a command's work reaches this many steps.
     pub fn is_slow(&self, command: &Command, steps: u64) -> bool {
-        self.keyspace.is_slow(&write_entry(&encoded(command), None), &SlowLimit::new(steps))
+        self.keyspace.is_slow(&write_entry(&encoded(command), None, self.selection), &SlowLimit::new(steps))
     }
 
     /// Applies a command as a proxy's write, whose earlier replies have arrived.
     pub fn run(&mut self, command: &Command) -> Outcome {
         let identity = Some(self.next_identity());
-        let request = encoded(command);
+        let (request, selection) = (encoded(command), self.selection);
         self.measure(request.len(), |keyspace, out| {
-            keyspace.apply_blocking(&write_entry(&request, identity), out).unwrap()
+            keyspace.apply_blocking(&write_entry(&request, identity, selection), out).unwrap()
         })
     }
 
@@ -186,7 +186,8 @@ impl Shard {
     pub fn time_in_place(&self, commands: &[Command]) -> Duration {
         let request = encoded(&commands[0]);
         let body = transaction_of(commands);
-        let entry = if commands.len() == 1 { write_entry(&request, None) } else { exec_entry(&body, None) };
+        let entry =
+            if commands.len() == 1 { write_entry(&request, None, self.selection) } else { exec_entry(&body, None) };
         let limit = SlowLimit::new(SLOW_STEPS);
         let mut keyspace = self.keyspace.fork();
         let start = thread_time();
@@ -201,8 +202,8 @@ impl Shard {
         let request = encoded(command);
         let mut spans = Vec::new();
         parse_array(&request, &mut spans).unwrap();
+        let at = ReadAt::new(TIME, self.selection);
         self.measure(request.len(), |keyspace, out| {
-            let at = ReadAt::new(TIME, self.selection);
             assert_eq!(keyspace.read(Args::new(&request, &spans), at, out), Read::Answered);
             Applied::Reply
         })
@@ -273,12 +274,12 @@ impl Shard {
     }
 }
 
-const fn write_entry(request: &[u8], identity: Option<Identity>) -> Entry<'_> {
-    Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: self.selection, request }
+const fn write_entry(request: &[u8], identity: Option<Identity>, selection: Selection) -> Entry<'_> {
+    Entry::Write { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection, request }
 }
 
 const fn exec_entry(body: &[u8], identity: Option<Identity>) -> Entry<'_> {
-    Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: self.selection, body }
+    Entry::Exec { time: TIME, seed: 0, resp3: false, identity, seen: 0, selection: Selection::DEFAULT, body }
 }
 
 /// Does what the coordinator and the participants do, and returns the reply.

@@ -34,7 +34,8 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         .or_else(|| Some(node::address_of(&args.name, &config, &args.data)?.port()))
         .unwrap_or(0);
     let defaults = EngineOptions::default();
-    let threads = args.threads.of_node(Cpus::detect(args.total_memory.bytes), config.nodes_on_host_of(&args.name));
+    let nodes_on_host = config.nodes_on_host_of(&args.name);
+    let threads = args.threads.of_node(Cpus::detect(args.total_memory.bytes), nodes_on_host);
     let engine = EngineOptions {
         threads,
         snapshot_entries: args.snapshot_entries.unwrap_or(defaults.snapshot_entries),
@@ -67,7 +68,8 @@ pub async fn run(args: &NodeArgs, log: &Log) -> Result<()> {
         config,
         config_path: Some(args.files.config.clone()),
         engine,
-        cgroup: node::CgroupLimit::unless_disabled(args.max_memory, args.total_memory.bytes, 1),
+        cgroup: node::CgroupLimit::unless_disabled(args.max_memory, args.total_memory.bytes, 1)
+            .map(|limit| limit.on_host_with(nodes_on_host)),
         lost_lines: log.lost(),
         log: LogOptions {
             // Direct I/O requires whole blocks.

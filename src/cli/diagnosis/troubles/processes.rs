@@ -131,9 +131,12 @@ fn disk(report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
 }
 
 fn memory(facts: &ClusterFacts<'_>, report: &NodeReport, insight: Option<&Insight>) -> Option<Trouble> {
-    if report.working_memory.is_some_and(|it| it.is_short) {
-        let says = format!("the container of {} is nearly full: writes that add data are refused", report.node);
-        let advice = "delete keys, or give the node more memory; recovery is automatic";
+    if let Some(working) = report.working_memory.filter(|it| it.is_short) {
+        let (what, advice) = match working.is_machine_full {
+            true => ("machine", "stop other programs there, or delete keys; recovery is automatic"),
+            false => ("container", "delete keys, or give the node more memory; recovery is automatic"),
+        };
+        let says = format!("the {what} of {} is nearly full: writes that add data are refused", report.node);
         return Some(Trouble::new(TroubleKind::MemoryFills, &report.node, says, advice));
     }
     let (node, bytes, limit) =

@@ -51,6 +51,7 @@ pub(super) struct NodeFacts {
     /// If so, its replicas store nothing.
     pub disk_is_full: bool,
     pub data_bytes: u64,
+    pub evictable_bytes: u64,
     /// Its limit on data, or less if its memory would be short before that. Zero means no limit.
     pub limit_bytes: u64,
     /// How much data its disk can take beyond its reserve, if that is known.
@@ -178,6 +179,13 @@ impl Facts {
         facts
     }
 
+    /// How much of so many bytes would remain after all that can be evicted is gone, going by the cluster as a whole.
+    pub(super) fn unevictable_part_of(&self, bytes: u64) -> u64 {
+        let all_bytes: u64 = self.nodes.iter().map(|node| node.data_bytes).sum();
+        let evictable_bytes: u64 = self.nodes.iter().map(|node| node.evictable_bytes.min(node.data_bytes)).sum();
+        bytes - (u128::from(bytes) * u128::from(evictable_bytes) / u128::from(all_bytes.max(1))) as u64
+    }
+
     /// Assumes that every group has exactly its desired replicas.
     pub(super) fn settle(&mut self, catalog: &Catalog) {
         let is_heard: BTreeMap<&NodeName, bool> =
@@ -208,9 +216,10 @@ impl NodeFacts {
         let responds = !report.placement.disk_hangs;
         let disk = &report.disk;
         let limit_bytes = match report.own_limits.and_then(|own| own.plan(report.memory_limit_bytes)) {
-            // Such nodes do not know of each other.
             Some(plan) if plan.is_of_machine() && report.data_limit_bytes() == 0 => {
-                plan.data_bytes_max() / nodes_on_host
+                // The plans of a host's nodes may add up to a multiple of its memory.
+                let machine_bytes = report.placement.machine_memory_bytes.max(plan.container_bytes());
+                plan.data_bytes_max() / (nodes_on_host * plan.container_bytes() / machine_bytes).max(1)
             }
             Some(plan) if report.store.is_none() => lower_limit(report.data_limit_bytes(), plan.data_bytes_max()),
             _ if report.data_limit_bytes() == 0 => report.placement.machine_memory_bytes / nodes_on_host,
@@ -225,6 +234,7 @@ impl NodeFacts {
             is_heard: responds,
             disk_is_full: disk.is_full,
             data_bytes: report.data_bytes(),
+            evictable_bytes: report.placement.evictable_bytes,
             limit_bytes,
             disk_room_bytes,
             ..Self::default()

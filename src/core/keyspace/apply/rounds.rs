@@ -35,7 +35,6 @@ impl Apply<'_> {
         let part = Part::new(part, self.log_time()).ok_or(EntryError::Malformed("no part of a round"))?;
         let (identity, now) = (part.contents().identity, self.log_time());
         self.state.ledger.rounds.forget_verdicts(identity.id.session, settled);
-        self.state.reply_cache.hear(identity, now);
         let rounds = self.ledger.rounds();
         let is_new = self.reply_cache.judge(identity, now) == CacheLookup::New || planted::is(Bug::StagePassesFence);
         let is_free = |lock: KeyLock| self.admits(lock.slot()) && !(rounds.has_parts() && rounds.blocks(lock));

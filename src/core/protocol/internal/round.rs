@@ -7,7 +7,7 @@ use super::identity::Identity;
 use super::key_locks::{KeyLock, names_all_keys};
 use crate::protocol::command::{CommandGroup, CommandSpec, Cost, Flag, Merge, Route};
 use crate::protocol::resp::request::Args;
-use crate::protocol::wire::{Wire, wire_enum, wire_struct};
+use crate::protocol::wire::{Wire, put_varint, take_varint, wire_enum, wire_struct};
 use crate::topology::{Database, Selection, ShardId, Slot};
 
 /// A command with more arguments may add so much that it has to be held to a grant.
@@ -183,14 +183,25 @@ impl Wire<'_> for Staged {
     }
 }
 
-wire_struct! {
-    /// The items that one shard has to execute.
-    pub struct Choice<'a> {
-        pub shard: ShardId,
-        /// The number of its part's lock.
-        pub lock: u64,
-        /// One bit for each item, the lowest first. See [`choose`].
-        pub chosen: &'a [u8],
+/// The items that one shard has to execute. Its numbers are varints, because every shard logs and keeps the choices of all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Choice<'a> {
+    pub shard: ShardId,
+    /// The number of its part's lock.
+    pub lock: u64,
+    /// One bit for each item, the lowest first. See [`choose`].
+    pub chosen: &'a [u8],
+}
+
+impl<'a> Wire<'a> for Choice<'a> {
+    fn put(&self, out: &mut Vec<u8>) {
+        [self.shard.0, self.lock, self.chosen.len() as u64].into_iter().for_each(|number| put_varint(out, number));
+        out.extend_from_slice(self.chosen);
+    }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+        let (shard, lock, length) = (ShardId(take_varint(rest)?), take_varint(rest)?, take_varint(rest)?);
+        Some(Self { shard, lock, chosen: rest.split_off(..length as usize)? })
     }
 }
 

@@ -15,6 +15,8 @@ pub struct PlacementReport {
     pub disk_hangs: bool,
     /// The memory of its machine, or zero if that is unknown.
     pub machine_memory_bytes: u64,
+    /// How much of its data the policy could evict.
+    pub evictable_bytes: u64,
     /// How much has arrived of each snapshot that it is receiving.
     pub received_bytes: Vec<(ShardId, u64)>,
     /// Present if it runs the planner.

@@ -37,6 +37,8 @@ const WORK_UNITS: u64 = 4;
 const CRITICAL_UNITS: u64 = 3;
 /// The unit of a node that has only its machine's memory to go by, as a percentage of that.
 const MACHINE_UNIT_PERCENT: u64 = 3;
+/// Dividing a machine among the nodes of its host leaves each at least this much.
+const MACHINE_SHARE_BYTES_MIN: u64 = 256 << 20;
 /// The lower limit of `--log-window-bytes`.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
@@ -167,6 +169,9 @@ pub struct WorkingMemory {
     /// Whether it is so full that they run only reads, removals, and scripts and transactions that add nothing.
     #[serde(default)]
     pub is_critical: bool,
+    /// Whether other processes have taken the memory that it lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_machine_full: bool,
     /// The limit on data that a cache has given itself, because it stayed short of memory at its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lowered_limit_bytes: Option<u64>,
@@ -237,7 +242,7 @@ impl OwnLimits {
     }
 }
 
-/// The memory of a machine without a cgroup limit, divided among the nodes of one process.
+/// A node's part of the memory of a machine without a cgroup limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineShare {
     pub bytes: u64,
@@ -255,6 +260,13 @@ pub enum CacheLimit {
 }
 
 impl MachineShare {
+    /// What remains of this share if so many nodes divide a machine. The nodes of one process have done that already.
+    #[must_use]
+    pub fn divided(self, machine_bytes: u64, nodes_on_host: usize) -> Self {
+        let bytes = (machine_bytes / nodes_on_host.max(1) as u64).max(MACHINE_SHARE_BYTES_MIN);
+        Self { bytes: self.bytes.min(bytes), ..self }
+    }
+
     pub fn cache_limit_bytes(self) -> u64 {
         self.plan().limit_bytes
     }

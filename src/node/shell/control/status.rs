@@ -79,6 +79,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: b
         placement: PlacementReport {
             disk_hangs: node.supervisor().disks().hangs(),
             machine_memory_bytes: cgroup::machine_memory_bytes(),
+            evictable_bytes: node.supervisor().memory().evictable_bytes(),
             received_bytes: node.arrivals().received_bytes(),
             round: telemetry.metrics().autopilot.load().as_ref().map(|stats| stats.round.clone()),
             slots: telemetry.metrics().slots.load().as_deref().cloned(),

@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::{autopilot, registration};
 use crate::cluster::client::operator::{OperatorError, Target};
 use crate::cluster::security::lockouts;
-use crate::cluster::upgrade::{hindrances, outgrown_limits};
+use crate::cluster::upgrade::{hindrances, outgrown_limits, outgrown_shares};
 use crate::net::spawn_local;
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
@@ -105,6 +105,7 @@ impl Upgrade {
             let is_accepted = allows_eviction && catalog.memory.config.policy.evicts();
             if found.is_empty() && !is_accepted {
                 found = outgrown_limits(&catalog, reports());
+                found.extend(outgrown_shares(&catalog, level, reports()));
             }
             is_checking.set(false);
             let node = &mut *shared.borrow_mut();

@@ -26,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub struct CgroupLimit {
     cgroups: Cgroups,
     nodes_in_process: usize,
+    /// Those in the file at the start, in any process.
+    nodes_on_host: usize,
     /// `--total-memory`, for the whole process.
     total_bytes: Option<u64>,
     /// The most nodes seen in each cgroup. A node that is restarting needs its share back, so the others must not grow into it.
@@ -43,6 +45,7 @@ impl CgroupLimit {
         Self {
             cgroups,
             nodes_in_process,
+            nodes_on_host: nodes_in_process,
             total_bytes: None,
             nodes_seen: BTreeMap::new(),
             machine_bytes: machine_memory_bytes(),
@@ -56,16 +59,21 @@ impl CgroupLimit {
         (max_memory != Some(0)).then(|| Self { total_bytes, ..Self::new(nodes_in_process) })
     }
 
+    #[must_use]
+    pub fn on_host_with(self, nodes_on_host: usize) -> Self {
+        Self { nodes_on_host, ..self }
+    }
+
     /// The limits of a node that has not read its catalog yet.
     pub(super) fn limits_at_start(mut self, set_bytes: u64) -> OwnLimits {
         let cgroup = self.measure();
-        let machine = MachineShare { bytes: self.machine_share_bytes(), cache_limit: CacheLimit::None };
+        let machine = self.machine_share().divided(self.machine_bytes, self.nodes_on_host);
         OwnLimits { set_bytes, cgroup, machine: (cgroup.is_none() && machine.bytes > 0).then_some(machine) }
     }
 
-    /// Other processes are not counted, because nothing says how much of the machine is theirs.
-    fn machine_share_bytes(&self) -> u64 {
-        self.machine_bytes / self.nodes_in_process.max(1) as u64
+    /// The share without regard to other processes.
+    fn machine_share(&self) -> MachineShare {
+        MachineShare { bytes: self.machine_bytes / self.nodes_in_process.max(1) as u64, cache_limit: CacheLimit::None }
     }
 
     /// The smallest share that `--total-memory` or any enclosing cgroup leaves to a node.
@@ -87,7 +95,8 @@ impl CgroupLimit {
     /// Applies the limit now, and returns the task that keeps it up to date.
     pub(super) fn follow(mut self, shared: &SharedNode) -> impl Future<Output = ()> + use<> {
         let memory = shared.borrow().supervisor().memory().clone();
-        memory.share_machine(self.machine_share_bytes());
+        let whole = self.machine_share();
+        memory.divide_machine(whole.bytes, whole.divided(self.machine_bytes, self.nodes_on_host).bytes);
         let share = self.measure();
         self.apply(&memory, share);
         async move {

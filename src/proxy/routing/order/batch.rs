@@ -123,6 +123,10 @@ pub struct Batch {
 }
 
 impl Batch {
+    pub(super) const fn staging_mut(&mut self) -> Option<&mut Staging> {
+        self.staging.as_mut()
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = RequestKey> {
         self.items.iter().map(|item| item.key)
     }

@@ -494,6 +494,7 @@ impl<B: Backend> Router<B> {
         if client.order.released_bytes > 0 && client.order.stage != Stage::Aborted {
             client.order.stage = Stage::Released;
         }
+        client.order.resume_batch();
         client.order.deferred.forget_length();
         client.order.yields_to_next = false;
     }
@@ -509,6 +510,7 @@ impl<B: Backend> Router<B> {
             ends_release = true;
         }
         debug_assert!(!(order.has_batch() && order.has_run()), "a client has a batch or a run of reads, not both");
+        order.suspend_batch();
         match order.stage {
             Stage::Unordered | Stage::Batching | Stage::Reading => order.stage = Stage::Comparing,
             Stage::Released if ends_release => order.stage = Stage::Comparing,

@@ -46,6 +46,8 @@ pub(super) enum Sequel {
 pub(super) struct Staging {
     /// Whether the backend has it, in a round or waiting for one.
     pub is_offered: bool,
+    /// Whether all that its client has sent since its first item has joined it, so that further input may join too.
+    pub is_open: bool,
     omissions: u8,
     detours: u8,
 }
@@ -75,6 +77,20 @@ impl Staging {
 }
 
 impl PipelineOrder {
+    /// Notes at the end of an intake whether the batch was still forming.
+    pub(super) fn suspend_batch(&mut self) {
+        let is_open = self.stage == Stage::Batching;
+        self.batch.iter_mut().filter_map(|batch| batch.staging_mut()).for_each(|staging| staging.is_open = is_open);
+    }
+
+    /// Lets new input join a batch that is in rounds. A long pipeline arrives in several reads, but should need only one round.
+    pub(super) fn resume_batch(&mut self) {
+        let staging = self.batch.as_mut().and_then(|batch| batch.staging_mut());
+        if staging.is_some_and(|it| it.is_open && it.is_offered) && self.stage == Stage::Comparing {
+            self.stage = Stage::Batching;
+        }
+    }
+
     /// The requests that the client offers to the next round.
     pub fn offered(&self) -> impl Iterator<Item = RequestKey> {
         self.batch.iter().flat_map(|batch| batch.keys()).take(self.pacer.window)

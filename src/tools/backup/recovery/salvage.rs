@@ -110,6 +110,7 @@ impl Salvage {
                     error.or_damaged(|it| BackupError::damaged(&format!("the surviving log of shard {shard}"), it))
                 );
             }
+            workspace.check_memory()?;
             if workspace.is_full(self.shards.iter().map(|it| &it.keyspace).chain([&keyspace])) {
                 workspace.spill(self.shards.iter_mut().map(|it| &mut it.keyspace).chain([&mut keyspace]))?;
             }

@@ -441,6 +441,7 @@ impl<'a> Replay<'a> {
 
     /// Call this after each change of a shard.
     fn spill_if_full(&mut self, changed: ShardId) -> Result<(), WorkError> {
+        self.workspace.check_memory()?;
         if self.shards[&changed].keyspace.is_tiered()
             && self.workspace.is_full(self.shards.values().map(|it| &it.keyspace))
         {

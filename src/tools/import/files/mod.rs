@@ -121,6 +121,7 @@ impl KeySource for RedisFiles<'_> {
                 Found::Item(RdbItem::Aux { .. }) => {}
                 Found::Item(RdbItem::Note(note)) | Found::TornEnd(note) => to.left_out(0, None, &note)?,
             }
+            workspace.check_memory()?;
             if workspace.is_full(replay.keyspaces()) {
                 workspace.spill(replay.keyspaces_mut())?;
             }

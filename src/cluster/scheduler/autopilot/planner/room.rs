@@ -128,8 +128,10 @@ impl Planner<'_> {
         let space = &self.spaces[site];
         let is_urgent = self.restores_voter(motive, from);
         let percent = if is_urgent { FULL_PERCENT } else { FILLED_PERCENT_MAX };
-        let may_evict = self.is_cache() && (is_urgent || motive.is_ordered());
-        let fits = facts.bytes == 0 || may_evict || space.holds(space.peak_bytes + facts.bytes, percent);
+        let bytes = space.peak_bytes + facts.bytes;
+        let fits_by_evicting = || self.is_cache() || space.holds(self.facts.unevictable_part_of(bytes), percent);
+        let fits =
+            facts.bytes == 0 || space.holds(bytes, percent) || (is_urgent || motive.is_ordered()) && fits_by_evicting();
         fits && facts.bytes < space.disk_room_bytes
     }
 

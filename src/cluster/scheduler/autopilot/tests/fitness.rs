@@ -121,3 +121,17 @@ fn a_new_shard_avoids_small_full_and_paused_nodes() {
         assert_eq!(members.values().flatten().any(|it| *it == node(4)), fault == 3, "{fault}: {members:?}");
     }
 }
+
+#[test]
+fn a_full_cache_is_repaired_under_a_volatile_policy_too() {
+    for (policy, replicas_left) in [("noeviction", 3), ("volatile-lru", 0)] {
+        let mut model = Model::new(&format!("{}[memory]\npolicy = '{policy}'\n", placement(4, 3)), "1 2 3 4");
+        model.limit_bytes = 3 * MIB;
+        model.stop(&[2]);
+        model.pass(60);
+        assert_eq!(
+            model.catalog.replicas_on(&node(2)).filter(|(it, _)| it.id != ShardId::CATALOG).count(),
+            replicas_left
+        );
+    }
+}

@@ -222,6 +222,7 @@ impl Model {
                 disk_room_bytes,
                 data_bytes,
                 limit_bytes,
+                evictable_bytes: if self.catalog.memory.config.policy.evicts() { data_bytes } else { 0 },
                 ..NodeFacts::default()
             }
         });

@@ -133,6 +133,19 @@ fn clients_share_the_next_round_which_follows_the_verdict_at_once() {
 }
 
 #[test]
+fn later_input_joins_a_batch_unless_another_request_has_come_between() {
+    for (between, expected) in [("SET @a 7", ["579", "68"]), ("KEYS *", ["5", "6"])] {
+        let (mut w, c) = sent(PIPELINE);
+        w.send_together(c, between);
+        w.send_together(c, "SET @b 8; SET @a 9");
+        w.stage_both([&[Taken, Taken, Later], &[Taken; 3]]);
+        w.run_next(0);
+        w.run_next(1);
+        assert_eq!([0, 1].map(|node| values(&w.take(node))), expected);
+    }
+}
+
+#[test]
 fn a_request_that_is_unfit_or_keeps_being_left_out_goes_by_itself() {
     for (receipt, rounds) in [(Unfit, 1), (Later, 3)] {
         let (mut w, c) = sent(PIPELINE);
