@@ -67,6 +67,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["answers"],
     &["pubsub"],
     &["limits"],
+    &["memory"],
 ];
 /// The modules of `keyspace`, from the top. `state` holds the state of every module, so it may import all of them.
 const KEYSPACE_LAYERS: &[&[&str]] = &[
@@ -711,6 +712,19 @@ fn only_the_page_on_mixed_releases_names_feature_levels() {
     complain(&wrong);
 }
 
+#[test]
+fn only_one_folder_of_a_node_decides_about_memory() {
+    let marks = ["tight_bytes()", "critical_bytes()", "reclaiming_bytes()", "net::gauge"];
+    let flags = [" Pressure::", "ffer.pressure", "ffer.is_critical", "stays_critical()", ".has_frozen_copy"];
+    let is_exempt = |path: &Path| ["src/node/memory", "src/node/shell/telemetry"].iter().any(|it| path.starts_with(it));
+    let mut wrong = Vec::new();
+    for (path, text) in sources("src/node").into_iter().filter(|(path, _)| !is_test(path) && !is_exempt(path)) {
+        let found = marks.iter().chain(&flags).filter(|it| without_tests(&text).contains(*it));
+        wrong.extend(found.map(|it| format!("{}: `{it}`: ask `node::memory` instead", path.display())));
+    }
+    complain(&wrong);
+}
+
 /// Each constant of 8 MiB or more in a node, and why the node's memory suffices all the same (docs/internals/containers.md).
 #[rustfmt::skip]
 const LARGE_LIMITS: &[(&str, &str, &str)] = &[
@@ -722,10 +736,10 @@ const LARGE_LIMITS: &[(&str, &str, &str)] = &[
     ("node/txn/queue.rs", "WAITING_BYTES_MAX", "covered by permits"),
     ("node/txn/waiting.rs", "WAITING_BYTES_MAX", "covered by permits"),
 
-    ("node/limits/fork_pool.rs", "SCRIPT_BYTES", "the plan lowers it"),
-    ("node/limits/fork_pool.rs", "SMALL_BYTES_MAX", "the plan lowers it"),
-    ("node/limits/memory.rs", "INDEX_COPY_BYTES_MAX", "the plan lowers it"),
-    ("node/limits/memory.rs", "OVERSHOOT_BYTES_MAX", "the plan lowers it"),
+    ("node/memory/pools/fork_pool.rs", "SCRIPT_BYTES", "the plan lowers it"),
+    ("node/memory/pools/fork_pool.rs", "SMALL_BYTES_MAX", "the plan lowers it"),
+    ("node/memory/data/mod.rs", "INDEX_COPY_BYTES_MAX", "the plan lowers it"),
+    ("node/memory/data/mod.rs", "OVERSHOOT_BYTES_MAX", "the plan lowers it"),
     ("node/shell/data_dir/mod.rs", "LOADED_BYTES_MAX", "the plan lowers it"),
     ("node/shell/own_port/mod.rs", "OUTPUT_BYTES_MAX", "the plan limits all clients of the own port together"),
     ("node/workers/outlet.rs", "BACKLOG_BYTES_MAX", "the plan limits all connections together"),

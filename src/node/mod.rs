@@ -19,7 +19,7 @@
 //! | a replica | `replica` |
 //! | between these and the shell | `options` (settings), `actions` (work for other threads) |
 //! | a replica's mechanisms | `forks` (slow commands) and `tier` (data on disk), then `txn` (two-phase commit), `reads` (ReadIndex), `migration`, `members`, `spool`, `audit` |
-//! | what they share | `machine`, `parking` (requests that wait), then `answers`, then `pubsub`, then `limits` (memory, CPU, disk) |
+//! | what they share | `machine`, `parking` (requests that wait), then `answers`, then `pubsub`, then `limits` (CPU, disk), then `memory` |
 //!
 //! An engine owns its replicas, so a request takes no lock. Tasks pass each other batches.
 
@@ -31,6 +31,7 @@ pub mod forks;
 pub mod limits;
 pub mod machine;
 mod members;
+pub mod memory;
 pub mod migration;
 pub mod options;
 pub mod parking;

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::answers::Ticket;
-use super::limits::permits::Permit;
+use super::memory::permits::Permit;
 use crate::net::Moment;
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RequestHead;

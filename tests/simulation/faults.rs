@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pontoon::cluster::scheduler::leaders::Leaders;
 use pontoon::keyspace::failpoint;
-use pontoon::node::limits::process::MemoryReading;
+use pontoon::node::memory::process::MemoryReading;
 use pontoon::topology::balance::{Placement, Weigh};
 
 use super::clients::Clients;

@@ -236,8 +236,14 @@ impl Group {
 
     /// Whether the current leader has committed entries beyond the end of this replica's log.
     pub fn lacks_committed(&self) -> bool {
+        self.known_commit() > self.last_index()
+    }
+
+    /// The highest index that is known to be committed, which may be beyond this replica's log.
+    #[inline]
+    pub fn known_commit(&self) -> LogIndex {
         let (term, commit) = self.told_commit;
-        term == self.term() && commit > self.last_index()
+        if term == self.term() { commit.max(self.committed()) } else { self.committed() }
     }
 
     /// Accepts entries again. A snapshot that still arrives is installed only if it is ahead of the log.

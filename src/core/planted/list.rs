@@ -11,6 +11,10 @@ bugs! {
     NativeValuesCollected,
     /// A script's `PUBLISH` returns a count that depends on the replica, instead of the logged one.
     SubscribersCountedAtApply,
+    /// The replicas of an overfull node all grow at once while they catch up.
+    ReplaysPeakTogether,
+    /// A replica catches up although its node is short, and a frozen copy keeps each changed record alive.
+    ReplayCopiesFrozenData,
     /// A leader limits requests by its own node's memory, and not by that of its followers.
     OfferIgnored,
     /// A leader drops unacknowledged replies although its members have free memory.

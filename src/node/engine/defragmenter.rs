@@ -7,8 +7,7 @@ use super::Conditions;
 use super::replicas::Replicas;
 use crate::keyspace::{DefragmentCursor, Relocation};
 use crate::net::{Allocator, Moment};
-use crate::node::limits::process::MemoryReading;
-use crate::protocol::internal::offer::Pressure;
+use crate::node::memory::process::MemoryReading;
 use crate::topology::ShardId;
 
 /// Waste is tolerated up to 1/N of the allocated bytes, and up to a fixed size. A short node tolerates half as much.
@@ -38,7 +37,7 @@ impl Defragmenter {
     /// Takes a step if one is needed. Returns whether it did.
     pub(super) fn tick(&mut self, replicas: &mut Replicas, conditions: &Conditions, now: Moment) -> bool {
         let MemoryReading { allocated_bytes, waste_bytes, .. } = conditions.memory;
-        let is_short = conditions.offer.pressure > Pressure::None;
+        let is_short = conditions.offer.is_short();
         let tolerated_bytes = (allocated_bytes / WASTE_ONE_IN).max(WASTE_BYTES_MIN) / if is_short { 2 } else { 1 };
         let has_rested = now.since(self.walked_at) >= if is_short { REST_WHILE_SHORT } else { REST };
         let has_changed = waste_bytes.abs_diff(self.waste_bytes) > self.waste_bytes / CHANGE_ONE_IN;

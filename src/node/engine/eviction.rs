@@ -16,7 +16,7 @@ use super::{Engine, PeerOutbox};
 use crate::keyspace::{Holding, ReadTable};
 use crate::net::Moment;
 use crate::node::actions::EngineAction;
-use crate::node::limits::weight::Weight;
+use crate::node::memory::Weight;
 use crate::node::replica::{EvictionTarget, Replica};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};

@@ -5,15 +5,12 @@ use super::Engine;
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Answers;
-use crate::node::replica::SnapshotNeed;
+use crate::node::memory::{ArrivalMark, SnapshotNeed};
 use crate::planted::{self, Bug};
-use crate::protocol::internal::offer::{Offer, Pressure};
+use crate::protocol::internal::offer::Offer;
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::MemoryPlan;
 use crate::topology::{LogIndex, LogTime, ShardId};
-
-/// A busy node may exceed its limit by 1/N.
-const OVERSHOOT_ONE_IN: u64 = 8;
 
 impl Engine {
     pub(super) fn follow_memory_plan(&mut self) {
@@ -44,9 +41,8 @@ impl Engine {
     /// While the node is short of memory: how far its data is below the most that a leader would admit. Without a limit, that is zero.
     pub(super) fn data_room_if_short(&self) -> Option<u64> {
         let memory = &self.shared.memory;
-        let is_short = self.conditions.offer.pressure > Pressure::None && !memory.has_disk();
-        let admitted_bytes = memory.limit_bytes() + memory.limit_bytes() / OVERSHOOT_ONE_IN;
-        is_short.then(|| admitted_bytes.saturating_sub(memory.used_bytes()))
+        let is_short = self.conditions.offer.is_short() && !memory.has_disk();
+        is_short.then(|| memory.admissible_bytes().unwrap_or(0))
     }
 
     /// Reserves the memory for the snapshot that [`begin_receiving`](Self::begin_receiving) has accepted (M26). Returns the used memory
@@ -60,35 +56,33 @@ impl Engine {
         announced_bytes: Option<u64>,
         (now, wall): (Moment, LogTime),
         answers: &mut dyn Answers,
-    ) -> Result<u64, String> {
+    ) -> Result<ArrivalMark, String> {
         let memory = self.shared.memory.clone();
         // The keys of a tiered shard go to disk.
-        let plan = memory.plan().filter(|_| shard != ShardId::CATALOG && !memory.has_disk());
-        let (Some(plan), Some(replica)) = (plan, self.replicas.get_mut(&shard)) else { return Ok(u64::MAX) };
+        let is_limited = memory.plan().is_some() && shard != ShardId::CATALOG && !memory.has_disk();
+        let Some(replica) = self.replicas.get_mut(&shard).filter(|_| is_limited) else {
+            return Ok(ArrivalMark::default());
+        };
         let own_bytes = replica.keyspace().map_or(0, |keyspace| keyspace.footprint());
         let bytes = announced_bytes.unwrap_or(own_bytes);
-        let taken_bytes = memory.permits().gauge().used_bytes() + self.moves.promised_bytes(now);
-        let wanted_bytes = (taken_bytes + memory.intake().promised_bytes()).saturating_add(bytes);
-        if wanted_bytes > plan.reclaiming_bytes() && replica.can_release_state(index) {
+        if !ArrivalMark::OF_SECOND_COPY.has_room_for(bytes, &memory) && replica.can_release_state(index) {
             // The gauge shows the freed memory only by the next offer. A replica with a backlog must first apply it.
             self.make_room_for_snapshot((shard, index), now, wall, answers);
             self.stop_receiving(shard);
             return Err("the replica must first free its outdated state".to_owned());
         }
-        // A voter would hold this data anyway, had it not fallen behind. The other replicas of a full shard are short too.
-        let is_voter = replica.group().members().all_voters().any(|id| id == replica.id());
-        let mark_bytes = if is_voter { plan.critical_bytes() } else { plan.tight_bytes() };
+        let mark = ArrivalMark::of_replica(replica.group().members().all_voters().any(|id| id == replica.id()));
         let need = SnapshotNeed {
             bytes,
             is_announced: announced_bytes.is_some(),
-            free_bytes: mark_bytes.cast_signed() - taken_bytes.cast_signed(),
+            free_bytes: mark.room_bytes(&memory),
             other_bytes: memory.used_bytes().saturating_sub(replica.share().accounted_bytes()),
         };
         if let Err(missing_bytes) = replica.snapshot_room_mut().reserve(need, &memory, now) {
             self.stop_receiving(shard);
             return Err(format!("its node lacks {} of memory", size(missing_bytes)));
         }
-        Ok(mark_bytes)
+        Ok(mark)
     }
 
     /// Cancels a transfer that has passed the mark which [`reserve_for_snapshot`](Self::reserve_for_snapshot) returned.

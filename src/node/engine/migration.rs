@@ -7,7 +7,8 @@ use crate::net::Moment;
 use crate::node::actions::{EngineAction, NodeAction};
 use crate::node::answers::Answers;
 use crate::node::limits::disk_room::Room;
-use crate::node::migration::{Bucket, MoveRoom, RoomRequest, Waits, encoded};
+use crate::node::memory::{MoveRoom, RoomRequest};
+use crate::node::migration::{Bucket, Waits, encoded};
 use crate::protocol::internal::frame::{Kind, split_numbered};
 use crate::protocol::internal::migration::{MoveBody, MoveMessage, RoomAnswer};
 use crate::topology::{LogTime, NodeName, ReplicaId, ShardId};
@@ -43,23 +44,18 @@ impl MovePace {
             self.bucket.report(late, clients_wait);
         }
     }
-
-    /// The memory that is promised to slots which have not arrived yet.
-    pub(super) fn promised_bytes(&self, now: Moment) -> u64 {
-        self.room.awaited_bytes(now)
-    }
 }
 
 impl Engine {
     /// Notes whether slots are leaving this node, which frees room for those that wait to come.
     pub(super) fn look_for_leaving_slots(&self, now: Moment) {
+        self.moves.room.expire(now);
         let Some(catalog) = self.catalog.as_ref().filter(|_| self.shared.memory.evicts()) else { return };
         let is_elsewhere = |shard| catalog.shard(shard).is_some_and(|it| it.any_replica_on(self.peers.own()).is_none());
         let mut exports = self.replicas.values().filter_map(Replica::keyspace).flat_map(|keyspace| keyspace.exports());
         if exports.any(|export| is_elsewhere(export.to)) {
             self.moves.room.note_freeing(now);
         }
-        self.moves.room.expire(now);
     }
 
     /// Handles a migration message from another node.

@@ -46,8 +46,8 @@ use crate::keyspace::{Keyspace, SlotWork, prefetch_whole};
 use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job, NodeAction};
 use crate::node::limits::disk_room::Room;
-use crate::node::limits::memory::Memory;
 use crate::node::limits::script_pace::ScriptPace;
+use crate::node::memory::NodeMemory;
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
@@ -199,7 +199,7 @@ impl Engine {
     }
 
     /// The node's memory.
-    pub const fn memory(&self) -> &Memory {
+    pub const fn memory(&self) -> &NodeMemory {
         &self.shared.memory
     }
 
@@ -613,7 +613,7 @@ impl Engine {
             replica.snapshots_mut().note_size(data_bytes);
             // A job would free it only after the whole replay.
             drop(replica.log_mut().keyspace_mut().and_then(Keyspace::take_garbage));
-            crate::node::limits::process::purge_if_tight(self.shared.memory.plan());
+            crate::node::memory::process::purge_if_tight(self.shared.memory.plan());
             replica.apply(&mut group_actions.committed, turn);
         }
         self.count_apply_time(replica, began);

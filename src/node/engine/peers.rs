@@ -250,7 +250,7 @@ impl Engine {
         let (length, is_slow) = (bytes.len(), self.is_log_behind());
         let message = decode_message(bytes);
         let is_full = message.as_ref().is_ok_and(|message| !self.find_room_for(shard, message, length));
-        let is_short = self.shared.memory.permits().is_short();
+        let is_short = self.shared.memory.is_short();
         let replica = self.replicas.get_mut(&shard);
         let id = replica.as_ref().map_or(ReplicaId(0), |replica| replica.id());
         match (message, replica) {
@@ -261,7 +261,8 @@ impl Engine {
             (Ok(message), _) if appends_entries(&message) && (is_slow || is_full) => {}
             // Also drop them while the apply backlog is full.
             (Ok(message), Some(replica))
-                if !message.entries.is_empty() && replica.log().backlog().refuses_entries(is_short) => {}
+                if !message.entries.is_empty()
+                    && replica.log().backlog().refuses_entries(is_short || replica.snapshots().awaits_memory()) => {}
             (Ok(message), Some(replica)) if replica.failure().is_none() && snapshot_point(&message).is_none() => {
                 // The Raft library assumes that a leader never counts on an entry that the follower lacks.
                 let counted_on = counted_on(&message).filter(|index| *index > replica.group().last_index());

@@ -11,11 +11,12 @@ use crate::keyspace::SlotWork;
 use crate::node::limits::apply_watch::ApplyWatches;
 use crate::node::limits::disk_room::Room;
 use crate::node::limits::log_budget::LogBudget;
-use crate::node::limits::memory::Memory;
-use crate::node::limits::process::MemoryReading;
-use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::limits::script_pace::NodeScriptPace;
-use crate::node::migration::{Bucket, MoveRoom};
+use crate::node::memory::MoveRoom;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::process::MemoryReading;
+use crate::node::memory::reclaiming::Reclaiming;
+use crate::node::migration::Bucket;
 use crate::node::options::EngineOptions;
 use crate::node::tier::Budget;
 use crate::protocol::internal::offer::Offer;
@@ -24,7 +25,7 @@ use crate::topology::NodeName;
 /// The limits that hold for a whole node. Clones share the same state.
 #[derive(Clone)]
 pub struct Resources {
-    pub memory: Memory,
+    pub memory: NodeMemory,
     /// The memory of the replicas that keep data on disk.
     pub budget: Budget,
     /// The rate limiter for outgoing slot migrations.
@@ -40,7 +41,7 @@ pub struct Resources {
 
 impl Resources {
     pub fn new(options: &EngineOptions) -> Self {
-        let memory = Memory::new(options.memory_bytes_max);
+        let memory = NodeMemory::new(options.memory_bytes_max);
         Self {
             budget: Budget::new(memory.clone(), options.slack_bytes),
             memory,

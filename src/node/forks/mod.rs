@@ -15,8 +15,8 @@ use bytes::Bytes;
 pub(super) use queue::ForkQueue;
 pub(super) use reads::{BehindSlowRead, ForkedRead, ForkedSearch, ReadResult, SlowReads, parse_read};
 
-use super::limits::fork_pool::{ForkPool, Tenancy};
 use super::machine::{EntryOutcome, Machine, MachineError};
+use super::memory::fork_pool::{ForkPool, Tenancy};
 use super::txn::TxnFork;
 use crate::keyspace::{Build, Built, Keyspace, LinkJob, Linked, Panic, unpack};
 use crate::net::Moment;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::{ForkDone, ForkJob, ForkedRetry, ForkedWrite, Outcome, SlowReads, Task};
 use crate::keyspace::{Build, Garbage, LinkJob};
-use crate::node::limits::fork_pool::ForkPool;
+use crate::node::memory::fork_pool::ForkPool;
 use crate::node::txn::TxnFork;
 use crate::topology::ShardId;
 

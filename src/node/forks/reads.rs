@@ -11,7 +11,7 @@ use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, 
 use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::limits::permits::Permit;
+use crate::node::memory::permits::Permit;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
 use crate::node::reads::WaitingRead;
 use crate::planted::{self, Bug};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use super::counter::Counter;
 use crate::node::TICK;
+use crate::node::memory::Counter;
 
 /// The budget per tick, after which no script starts. It allows thousands of typical scripts, and takes 80 ms at worst.
 const TICK_STEPS: u64 = 4_000_000;

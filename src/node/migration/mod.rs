@@ -30,7 +30,6 @@ mod pace;
 mod pending;
 mod plan;
 mod progress;
-mod room;
 mod source;
 mod target;
 #[cfg(test)]
@@ -45,7 +44,6 @@ use crate::topology::{MoveId, ReplicaId, ShardId};
 pub use pace::Bucket;
 pub use pending::{PendingRequest, PendingRequests};
 pub use progress::TransferStats;
-pub use room::{MoveRoom, RoomRequest};
 pub use source::{ExportPieces, ExportPosition, Moved, Source, SourceContext};
 pub use target::{MoveTarget, TargetContext};
 pub use transit::Echoes;

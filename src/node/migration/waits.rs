@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::limits::counter::Counter;
+use crate::node::memory::Counter;
 
 /// Histogram buckets per power of two, which gives a precision of one eighth.
 const BUCKETS_PER_DOUBLING: usize = 1 << BUCKET_BITS;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::net::Moment;
-use crate::node::limits::reclaiming::Reclaiming;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub, KEPT, NoticeKind, notices};
 use crate::reclaim::Reclaim;

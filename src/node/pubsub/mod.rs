@@ -20,7 +20,7 @@ use self::feed::{KeptBatch, NodeFeed};
 use self::relay::{Relay, Unconfirmed};
 use crate::keyspace::Recording;
 use crate::net::Moment;
-use crate::node::limits::reclaiming::Reclaiming;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{

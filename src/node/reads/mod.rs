@@ -19,7 +19,7 @@ use super::answers::Ticket;
 use crate::consensus::Reign;
 use crate::keyspace::{Keyspace, SourcePin};
 use crate::net::Moment;
-use crate::node::limits::permits::Permit;
+use crate::node::memory::permits::Permit;
 use crate::planted::{self, Bug};
 use crate::topology::{LogIndex, Selection, SlotEpoch};
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::SnapshotRoom;
 use super::blocked::waking;
 use super::pulse::{Pulse, Reigning};
 use super::reading::ORPHANED_AFTER;
@@ -14,8 +13,9 @@ use crate::consensus::Group;
 use crate::keyspace::Keyspace;
 use crate::net::Moment;
 use crate::node::limits::disk_room::ShardRoom;
-use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::machine::Machine;
+use crate::node::memory::SnapshotRoom;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::node::txn::TwoPhaseCommit;
 use crate::protocol::internal::backup::BackupProgress;
 use crate::protocol::internal::control::MovesReport;
@@ -239,8 +239,7 @@ impl Replica {
 
     /// Sets the memory that this node offers, which limits reads, and that all members offer, which limits writes.
     pub(in crate::node) fn set_offers(&mut self, own: Offer, common: Offer, reclaiming: Reclaiming) {
-        self.admission.set_offer(common);
-        self.admission.set_reclaiming(reclaiming);
+        self.admission.shard_memory_mut().follow(common, reclaiming);
         if let Some(keyspace) = self.log.keyspace_mut() {
             keyspace.limit_reads(own.work);
             keyspace.limit_compiled(own.work.is_set().then_some(own.reply_bytes as usize));
@@ -287,7 +286,7 @@ impl Replica {
 
     /// On a leader: proposes a round of evictions if one is due. Returns whether it did.
     pub fn evict(&mut self, now: Moment, wall: LogTime, random: &mut Random) -> bool {
-        if self.admission.delays_all_writes() {
+        if !self.admission.shard_memory().admits_removals() {
             return false;
         }
         let is_throttled = self.writes.throttle().is_holding();

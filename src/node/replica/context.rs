@@ -8,7 +8,7 @@ use super::proposals::Proposals;
 use crate::keyspace::Entry;
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
-use crate::node::limits::permits::Permit;
+use crate::node::memory::permits::Permit;
 use crate::node::parking::ParkedRequest;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::Verdict;

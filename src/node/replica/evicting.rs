@@ -9,7 +9,7 @@ use super::proposals::Proposals;
 use super::{AppliedLog, ReplicaCounts};
 use crate::keyspace::{Entry, Victim};
 use crate::net::Moment;
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
 use crate::node::tier::Search;
 use crate::random::Random;
 use crate::topology::{LogIndex, LogTime};
@@ -39,7 +39,7 @@ pub struct EvictionTarget {
 /// A replica's share of its node's memory, and its eviction target.
 #[derive(Default)]
 pub struct MemoryShare {
-    memory: Memory,
+    memory: NodeMemory,
     accounted_bytes: u64,
     /// The part of that in search indexes.
     index_bytes: u64,
@@ -59,7 +59,7 @@ pub struct MemoryShare {
 }
 
 impl MemoryShare {
-    pub(super) fn new(memory: Memory) -> Self {
+    pub(super) fn new(memory: NodeMemory) -> Self {
         Self { memory, ..Self::default() }
     }
 

@@ -9,7 +9,7 @@ use crate::net::Moment;
 use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
 use crate::node::forks::{BehindSlowRead, ForkDone, ForkedRead, Outcome, ReadResult};
-use crate::node::limits::fork_pool::Tenancy;
+use crate::node::memory::fork_pool::Tenancy;
 use crate::node::parking::{ClientQueue, ParkedRequest};
 use crate::protocol::deadlines;
 use crate::protocol::errors;
@@ -65,7 +65,7 @@ impl Replica {
     pub(super) fn tick_forks(&mut self, turn: &Turn<'_>) {
         let now = turn.now;
         let is_abandoned = |ticket| turn.answers.is_refused(ticket) && !turn.answers.is_awaited(ticket, now);
-        self.reads.slow_mut().review_searches(now, self.admission.is_container_short(), is_abandoned);
+        self.reads.slow_mut().review_searches(now, self.admission.shard_memory().offer().is_short(), is_abandoned);
         let (log, delay) = (&self.log, &mut self.delay);
         delay.behind = log.backlog().is_on_fork().then(|| {
             self.share.tick_beside_fork();

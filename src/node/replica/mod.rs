@@ -29,7 +29,6 @@ mod access;
 mod apply;
 mod backups;
 mod blocked;
-mod catch_up_growth;
 mod context;
 mod divergence;
 mod evicting;
@@ -42,7 +41,6 @@ mod migration;
 mod proposals;
 pub(super) mod pulse;
 mod reading;
-mod snapshot_room;
 mod snapshots;
 mod sweeping;
 mod tier;
@@ -65,9 +63,9 @@ use crate::keyspace::{Entry, prefetch_whole};
 use crate::net::Moment;
 use crate::node::limits::apply_watch::ApplyWatch;
 use crate::node::limits::disk_room::Room;
-use crate::node::limits::memory::Memory;
-use crate::node::limits::permits::Permit;
 use crate::node::limits::script_pace::ScriptPace;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::permits::Permit;
 use crate::node::options::EngineOptions;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason, RequestHead};
 use crate::protocol::internal::migration::MoveMessage;
@@ -95,7 +93,6 @@ pub use log::AppliedLog;
 pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;
 pub use reading::ReadPath;
-pub use snapshot_room::{SnapshotNeed, SnapshotRoom};
 pub use snapshots::ReplicaSnapshots;
 pub use sweeping::REMOVALS_MAX;
 
@@ -105,7 +102,7 @@ const UNCOMMITTED_ON_FULL_DISK_MAX: u64 = 256;
 /// What the replicas of a node share.
 #[derive(Clone)]
 pub(super) struct Shared {
-    pub memory: Memory,
+    pub memory: NodeMemory,
     pub budget: Budget,
     pub waits: Waits,
     pub script_pace: ScriptPace,
@@ -333,7 +330,7 @@ impl Replica {
     /// a quorum does not stop the others. The node's own port cannot retry, and limits its clients itself.
     #[inline(never)]
     fn is_congested_for(&self, request: &Incoming<'_>) -> bool {
-        let bytes_max = self.admission.offer().in_flight_bytes;
+        let bytes_max = self.admission.shard_memory().offer().in_flight_bytes;
         let in_flight_bytes = self.admission.memory().in_flight_bytes();
         let bytes = request.body.len() as u64;
         let is_first = self.writes.len() == 0 && self.proposals.waiting() == 0 && bytes <= bytes_max / 16;
@@ -537,7 +534,7 @@ impl Replica {
 
     /// Called once per turn, after the committed entries were applied: continues active expiry, and answers the reads that are ready.
     pub fn after_apply(&mut self, turn: &mut Turn<'_>) {
-        if !self.is_full() && !self.admission.delays_all_writes() {
+        if !self.is_full() && self.admission.shard_memory().admits_removals() {
             self.sweeping.resume(&mut self.tier.expired, context!(self, turn));
         }
         self.account();
@@ -596,7 +593,7 @@ impl Replica {
                 context!(self, turn).propose(&entry);
             }
         }
-        self.limit_catch_up(tick.data_room);
+        self.limit_catch_up(tick.data_room, turn.now);
         if self.proposals.ceiling().has_reservation() {
             self.account();
         }
@@ -635,7 +632,7 @@ impl Replica {
         if self.admission.room().room == Room::Nothing {
             return;
         }
-        if !self.admission.delays_all_writes() {
+        if self.admission.shard_memory().admits_removals() {
             self.sweeping.begin(removals_max, &mut self.tier.expired, cx);
         }
         if keyspace.has_old_answers(time) {

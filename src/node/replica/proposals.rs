@@ -10,8 +10,8 @@ use super::writing::scripts::LoggedSources;
 use crate::keyspace::{Entry, Pack};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::limits::memory::InFlight;
-use crate::node::limits::permits::Permit;
+use crate::node::memory::InFlight;
+use crate::node::memory::permits::Permit;
 use crate::topology::{Level, LogTime};
 
 /// A larger request gets its own log entry, which saves copying it.

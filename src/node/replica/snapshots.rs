@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use super::SnapshotRoom;
-use super::catch_up_growth::CatchUpGrowth;
 use crate::node::machine::{Machine, Marked};
+use crate::node::memory::CatchUpGrowth;
+use crate::node::memory::ReplayTurn;
+use crate::node::memory::SnapshotRoom;
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::topology::LogIndex;
@@ -47,11 +48,18 @@ pub struct ReplicaSnapshots {
     marked: Vec<Marked>,
     pub(super) room: SnapshotRoom,
     pub(super) growth: CatchUpGrowth,
+    pub(super) turn: ReplayTurn,
 }
 
 impl ReplicaSnapshots {
     pub(super) fn new(stored_bytes: u64) -> Self {
         Self { stored_bytes, ..Self::default() }
+    }
+
+    /// Whether a replay waits for memory, so that further entries should stay with the leader.
+    #[inline]
+    pub const fn awaits_memory(&self) -> bool {
+        self.turn.waits()
     }
 
     /// What a restart would have to replay.

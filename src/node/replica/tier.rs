@@ -10,7 +10,7 @@ use crate::node::actions::{EngineAction, Job};
 use crate::node::answers::Ticket;
 use crate::node::forks::parse_read;
 use crate::node::limits::disk_room::{Room, ShardRoom};
-use crate::node::limits::memory;
+use crate::node::memory;
 use crate::node::options::EngineOptions;
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest};
 use crate::node::tier::{ApplyPosition, ColdKeys, ReplicaStore, Tier, TierDone, TierEvent, TierStats, Waiter};

@@ -12,6 +12,7 @@ use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::Room;
+use crate::node::memory::{Demand, Verdict};
 use crate::node::parking::ParkedRequest;
 use crate::node::txn::{
     Listeners, Openness, RoundArrival, StageArrival, TwoPhaseCommit, TxnAction, TxnContext, TxnRequest,
@@ -124,15 +125,14 @@ impl Replica {
             now: turn.now,
             clock: self.log.clock_at(turn.now, turn.wall),
             round_trip: self.reads.round_trip(),
-            shortage: self.admission.shortage_of_prepares(),
+            shortage: self.admission.shortage(),
             room_bytes: memory.room_bytes(),
-            slack_bytes: self.admission.headroom().map(|headroom| headroom.slack_bytes),
+            slack_bytes: self.admission.shard_memory().headroom().map(|headroom| headroom.slack_bytes),
             memory,
-            kept_bytes_max: self.admission.prediction_bytes_max(),
+            kept_bytes_max: self.admission.shard_memory().prediction_bytes_max(),
             may_lock: room.room > Room::Nothing
                 && !self.is_full()
-                && !self.admission.delays_growth()
-                && !self.admission.delays_all_writes()
+                && self.admission.shard_memory().verdict(Demand::SCRIPT) == Verdict::Admit
                 && !self.tier.is_behind(),
             is_disk_full: room.room == Room::Nothing && !room.is_elsewhere,
             may_run_scripts: self.log.backlog().may_run_scripts(),

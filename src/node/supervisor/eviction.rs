@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::keyspace::Holding;
 use crate::node::engine::{EvictionSample, divide_excess};
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
 use crate::node::workers::{Engines, Note};
 
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ struct Round {
 
 impl EvictionRounds {
     /// Starts a round with the engines in `asked`, unless one is running or there is no excess.
-    pub(super) fn start(&mut self, memory: &Memory, engines: &Engines, asked: impl Iterator<Item = usize>) {
+    pub(super) fn start(&mut self, memory: &NodeMemory, engines: &Engines, asked: impl Iterator<Item = usize>) {
         let weight = memory.weight();
         let bytes = weight.undivided_bytes(memory.limit_bytes());
         if self.running.is_some() || self.pauses || bytes == 0 {
@@ -48,7 +48,13 @@ impl EvictionRounds {
         self.running = Some(Round { awaited, bytes, samples: Vec::new(), victims, has_seen_tick: false });
     }
 
-    pub(super) fn sampled(&mut self, number: u64, samples: Vec<EvictionSample>, memory: &Memory, engines: &Engines) {
+    pub(super) fn sampled(
+        &mut self,
+        number: u64,
+        samples: Vec<EvictionSample>,
+        memory: &NodeMemory,
+        engines: &Engines,
+    ) {
         let Some(round) = self.running.as_mut().filter(|_| number == self.number) else { return };
         round.samples.extend(samples);
         round.awaited -= 1;
@@ -58,14 +64,14 @@ impl EvictionRounds {
     }
 
     /// An engine that has not answered for a whole tick is left out of the round.
-    pub(super) fn tick(&mut self, memory: &Memory, engines: &Engines) {
+    pub(super) fn tick(&mut self, memory: &NodeMemory, engines: &Engines) {
         self.pauses = false;
         if self.running.as_mut().is_some_and(|round| std::mem::replace(&mut round.has_seen_tick, true)) {
             self.finish(memory, engines);
         }
     }
 
-    fn finish(&mut self, memory: &Memory, engines: &Engines) {
+    fn finish(&mut self, memory: &NodeMemory, engines: &Engines) {
         let Some(round) = self.running.take() else { return };
         self.pauses = round.samples.is_empty();
         let bytes = memory.weight().undivided_bytes(memory.limit_bytes()).min(round.bytes);

@@ -11,7 +11,6 @@ mod eviction;
 mod health;
 mod indexes;
 mod load;
-mod offers;
 mod peers;
 mod syncs;
 mod usage;
@@ -24,7 +23,7 @@ pub use self::clocks::Clocks;
 pub use self::disks::Disks;
 pub use self::health::{Health, Readings};
 pub use self::load::{CpuReading, Load, ShardLoad};
-pub use self::offers::Offers;
+
 pub use self::views::{EngineView, Views};
 use super::engine::{Conditions, Engine, Resources};
 use super::replica::Replica;
@@ -32,8 +31,8 @@ use super::workers::{ConnectionId, Engines, Event, LinkState, NOTE_BYTES, Note, 
 use crate::net::Moment;
 use crate::node::actions::{Job, NodeAction};
 use crate::node::limits::disk_room::Room;
-use crate::node::limits::memory::Memory;
-use crate::node::limits::process::MemoryReading;
+use crate::node::memory::process::MemoryReading;
+use crate::node::memory::{NodeMemory, Offers};
 use crate::node::options::EngineOptions;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
@@ -136,7 +135,7 @@ impl Supervisor {
         &self.resources
     }
 
-    pub const fn memory(&self) -> &Memory {
+    pub const fn memory(&self) -> &NodeMemory {
         &self.resources.memory
     }
 
@@ -290,7 +289,7 @@ impl Supervisor {
     pub fn link_changed(&mut self, node: &NodeName, state: &LinkState) {
         if let LinkState::Up { outlet, .. } = state {
             self.peers.remind(node, outlet, self.catalog.worker.engine().homes());
-            self.offers.send(&self.node, outlet);
+            outlet.send(|out| self.offers.put(&self.node, out));
         }
         if self.peers.set(node, state) {
             self.engines.note_activity();
@@ -451,7 +450,7 @@ impl Supervisor {
             self.engines.traffic().follow(self.offers.own(), self.options.threads);
             self.engines.hub().follow(self.offers.own().work);
             for (_, link) in self.peers.links() {
-                self.offers.send(&self.node, link);
+                link.send(|out| self.offers.put(&self.node, out));
             }
         }
         if self.offers.reclaiming() != reclaiming {

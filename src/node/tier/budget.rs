@@ -15,7 +15,7 @@ use super::fetch_permits::{FetchPermits, GrantOrder};
 use crate::keyspace::{Keyspace, ReadTable};
 use crate::net::{Moment, lock};
 use crate::node::TICK;
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
 use crate::topology::ShardId;
 
 /// The default of [`EngineOptions::slack_bytes`](crate::node::options::EngineOptions::slack_bytes).
@@ -35,7 +35,7 @@ const URGENT_ROUND: Duration = Duration::from_millis(2);
 /// The totals of a node. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Budget {
-    memory: Memory,
+    memory: NodeMemory,
     slack_bytes: u64,
     node: Arc<Mutex<OfNode>>,
     grant_order: GrantOrder,
@@ -136,7 +136,7 @@ impl Default for Verdict {
 
 impl Budget {
     /// The thresholds that derive from the limit are at least about `slack_bytes`, so that a tiny limit does not cripple the node.
-    pub fn new(memory: Memory, slack_bytes: u64) -> Self {
+    pub fn new(memory: NodeMemory, slack_bytes: u64) -> Self {
         Self { memory, slack_bytes, node: Arc::default(), grant_order: GrantOrder::default() }
     }
 
@@ -250,7 +250,7 @@ impl Share {
         node.load.replace(&std::mem::replace(&mut self.load, load), &load);
         // Clean records are only a cache, so a node that is short drops them whatever its limit allows.
         let records = limit - Budget::cache_bytes(limit);
-        let spared_bytes = if self.budget.memory.permits().is_short() { node.load.clean_bytes / 2 } else { 0 };
+        let spared_bytes = if self.budget.memory.is_short() { node.load.clean_bytes / 2 } else { 0 };
         let kept_bytes = if spared_bytes > 0 { records.min(node.load.resident_bytes - spared_bytes) } else { records };
         node.begin_round_if_due(kept_bytes, now);
         if std::mem::replace(&mut self.round, node.round) != node.round {

@@ -1,4 +1,4 @@
-//! The [permits](crate::node::limits::permits) of a replica's large fetches (docs/internals/containers.md).
+//! The [permits](crate::node::memory::permits) of a replica's large fetches (docs/internals/containers.md).
 //!
 //! A large value cannot be dropped again until it has been used, and stored if that has changed it. Its permit lasts that long, so that
 //! the replicas of a node cannot each load one at the same time, whether for a client, for apply or during a replay.
@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::pins::Pins;
 use crate::keyspace::{Address, Keyspace};
 use crate::net::{Moment, lock};
-use crate::node::limits::permits::{Claim, Lane, Permit, Permits};
+use crate::node::memory::permits::{Claim, Lane, Permit, Permits};
 
 /// A smaller value needs no permit. A fetch of unknown size reads no more than this.
 pub const LARGE_BYTES_MIN: u64 = 128 << 10;

@@ -16,7 +16,7 @@ use super::turn::Turn;
 use super::{Addressee, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, LockTimes, SourcePin};
 use crate::net::Moment;
-use crate::node::limits::permits::{COPIES, CROSS_SHARD_COPIES, Permit};
+use crate::node::memory::permits::{COPIES, CROSS_SHARD_COPIES, Permit};
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;
 use crate::protocol::internal::frame::RefusalReason;

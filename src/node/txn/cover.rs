@@ -9,7 +9,7 @@
 //! covers its latest answers, and also its operations if it is on another node.
 
 use super::TxnContext;
-use crate::node::limits::prepare_permits::PreparePermit;
+use crate::node::memory::prepare_permits::PreparePermit;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::LONG_REQUEST_BYTES;
 use crate::protocol::internal::txn::LockName;

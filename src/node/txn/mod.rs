@@ -25,7 +25,6 @@ mod batch;
 mod coordinator;
 mod cover;
 mod fork;
-mod growth;
 mod held;
 mod listeners;
 mod lull;
@@ -55,7 +54,7 @@ use self::rounds::{Leader, Rounds};
 use super::answers::Ticket;
 use crate::keyspace::{Garbage, Keyspace, Step};
 use crate::net::Moment;
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LockReport;
@@ -113,7 +112,7 @@ pub struct TxnContext<'a> {
     /// How much the shard may grow without its leader having foreseen it. `None` if the node has no memory limit.
     pub slack_bytes: Option<u64>,
     /// The source of permits.
-    pub memory: &'a Memory,
+    pub memory: &'a NodeMemory,
     /// The size above which the predictions of an attempt are dropped.
     pub kept_bytes_max: usize,
     /// Whether the log has capacity for new locks.

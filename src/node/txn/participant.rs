@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::super::answers::Ticket;
 use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
-use super::growth::PreparedGrowth;
 use super::rounds::{Obstacles, StagedLocks};
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{
@@ -20,6 +19,7 @@ use super::{
 };
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
+use crate::node::memory::PreparedGrowth;
 use crate::node::parking::ParkedRequest;
 use crate::planted::{self, Bug};
 use crate::protocol::deadlines;

@@ -10,7 +10,7 @@ use super::inbox::{Event, Inbox};
 use super::{ConnectionId, Dialect, EngineReport, Mailbox, Outlet, Scope};
 use crate::node::actions::NodeAction;
 use crate::node::engine::{Conditions, EvictionSample};
-use crate::node::limits::traffic::Traffic;
+use crate::node::memory::traffic::Traffic;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::Kind;
 use crate::topology::{Level, ShardId};

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use super::{ConnectionId, Outlet};
 use crate::keyspace::Recording;
 use crate::net::{Moment, lock};
-use crate::node::limits::reclaiming::Reclaiming;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::protocol::internal::frame::FrameError;
 use crate::protocol::internal::pubsub::{FromHub, ToHub};

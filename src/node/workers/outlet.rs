@@ -13,7 +13,7 @@ use super::Mailbox;
 use crate::net::Moment;
 use crate::node::engine::PeerOutbox;
 use crate::node::engine::long::LongMessages;
-use crate::node::limits::traffic::{PART_BYTES_MIN, Traffic};
+use crate::node::memory::traffic::{PART_BYTES_MIN, Traffic};
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::topology::Level;
 

@@ -15,7 +15,7 @@ use crate::keyspace::{Recording, SourcePin};
 use crate::net::{Clock, Moment};
 use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::Homes;
-use crate::node::limits::traffic::PART_BYTES_MIN;
+use crate::node::memory::traffic::PART_BYTES_MIN;
 use crate::node::pubsub::{Hub, LogProgress, Outlets};
 use crate::planted::{self, Bug};
 use crate::protocol::errors;

@@ -12,7 +12,7 @@ use super::{Batches, Dialect, Engines, Note, Outlet};
 use crate::net::Moment;
 use crate::node::answers::{Answers, Ticket};
 use crate::node::engine::long::join_piece;
-use crate::node::limits::traffic::Arrival;
+use crate::node::memory::traffic::Arrival;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Assembler, FrameError, Kind, RequestHead, split_frame, split_numbered};
 use crate::protocol::internal::term_check::TermCheck;

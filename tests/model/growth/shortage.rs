@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use pontoon::keyspace::contained;
 use pontoon::memory_hook::SHORTAGE;
-use pontoon::node::limits::fork_pool::ForkPool;
+use pontoon::node::memory::fork_pool::ForkPool;
 
 use super::shard::{Command, Outcome, Shard, words};
 

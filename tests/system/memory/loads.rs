@@ -99,10 +99,18 @@ pub enum Load {
     RemovedNode,
     /// Each shard of a full cluster gets one more replica.
     MoreReplicas,
+    /// Short commands create large values, and older ones are deleted.
+    Bitmaps,
+    /// The keys of a whole database are renewed many times.
+    Renewals,
+    /// Many clients pipeline short writes to all shards, which form rounds.
+    Rounds,
+    /// A node misses one of the first two loads, and replays it.
+    Replay,
 }
 
 impl Load {
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 43] = [
         Self::Fill,
         Self::Overwrite,
         Self::Turnover,
@@ -142,12 +150,16 @@ impl Load {
         Self::Repair,
         Self::RemovedNode,
         Self::MoreReplicas,
+        Self::Bitmaps,
+        Self::Renewals,
+        Self::Rounds,
+        Self::Replay,
     ];
 
     /// How often it is drawn. Each load of data stands for many types, and each event for many kinds of data.
     pub const fn weight(self) -> usize {
         match self {
-            Self::Data | Self::Trims | Self::Repair | Self::RemovedNode | Self::MoreReplicas => 5,
+            Self::Data | Self::Trims | Self::Repair | Self::RemovedNode | Self::MoreReplicas | Self::Replay => 5,
             Self::Kill | Self::NewReplicas | Self::Move => 2,
             _ => 1,
         }
@@ -159,8 +171,9 @@ impl Load {
 
     /// Whether two loads can run at the same time. A step takes down at most one node, and moves no slots meanwhile.
     pub fn can_join(self, other: Self) -> bool {
-        let changes_cluster =
-            |load: Self| load.needs_spare_node() || matches!(load, Self::Kill | Self::NewReplicas | Self::Move);
+        let changes_cluster = |load: Self| {
+            load.needs_spare_node() || matches!(load, Self::Kill | Self::Replay | Self::NewReplicas | Self::Move)
+        };
         let needs_all_nodes = |load| load == Self::OwnPorts;
         let conflicts = |one, other| changes_cluster(one) && (changes_cluster(other) || needs_all_nodes(other));
         // The small proxy may close any client of one load to make room for the other.
@@ -198,6 +211,11 @@ impl Load {
             Self::Scripts => commands::run(site, Wrapping::Script, random),
             Self::Kill | Self::NewReplicas | Self::SlowBackup => overwrite(site, random),
             Self::Move | Self::Repair | Self::RemovedNode | Self::MoreReplicas => Ok(()),
+            Self::Bitmaps => create_bitmaps(site, random),
+            Self::Renewals => store_sessions(site).and_then(|()| renew_sessions(site)),
+            Self::Rounds => write_in_rounds(site, random),
+            Self::Replay if random.below(2) == 0 => create_bitmaps(site, random),
+            Self::Replay => renew_sessions(site),
             Self::Data => Dataset::fill(site, random).map(drop),
             Self::Trims => Dataset::fill(site, random).and_then(|mut data| data.trim(random)),
             Self::CrossShardWrites => sums::store_in_transactions(site, random),
@@ -238,6 +256,10 @@ impl Load {
         let name = one_of(random, &site.layout().names());
         match self {
             Self::Kill => site.kill_node(name),
+            Self::Replay => {
+                store_sessions(site).map_err(|error| error.to_string())?;
+                site.kill_node(name);
+            }
             Self::NewReplicas => {
                 site.kill_node(name);
                 site.erase_disk(name);
@@ -345,6 +367,57 @@ fn shift_sizes(site: &Site, random: &mut Random) -> io::Result<()> {
         writer.delete(&prefix, (0..keys).filter(|number| number % KEPT_ONE_IN != 1))?;
         value_bytes = value_bytes * 7 / 5;
     }
+    Ok(())
+}
+
+/// The bitmaps that exist at one time fit the limit.
+fn create_bitmaps(site: &Site, random: &mut Random) -> io::Result<()> {
+    let bytes = magnitude(random, MIB, site.scenario.unit_bytes());
+    let (kept, mut client) = (site.scenario.data_bytes() / bytes, Client::connect(site.address())?);
+    println!("  {kept} bitmaps of {bytes} bytes");
+    for number in 0..16 * kept {
+        let lines =
+            [format!("DEL seen:{}", number.wrapping_sub(kept)), format!("SETBIT seen:{number} {} 1", 8 * bytes - 1)];
+        client.exchange(&Pipeline::of(&lines.map(|line| words(&line))))?;
+    }
+    Ok(())
+}
+
+/// A client of database 1, and how many of its keys nearly fill a node.
+fn session_writer(site: &Site) -> io::Result<(Writer, u64)> {
+    let mut writer = Writer::new(site, 1000)?;
+    writer.client.ask(&[b"SELECT", b"1"])?;
+    let keys = writer.keys_for(site.scenario.data_bytes() / 10 * 9);
+    Ok((writer, keys))
+}
+
+fn store_sessions(site: &Site) -> io::Result<()> {
+    let (mut writer, keys) = session_writer(site)?;
+    writer.write("session", 0..keys).map(drop)
+}
+
+/// The reports between the renewals make a snapshot due.
+fn renew_sessions(site: &Site) -> io::Result<()> {
+    let ((mut writer, keys), report) = (session_writer(site)?, vec![b'r'; MIB as usize / 2]);
+    for batch in Vec::from_iter((0..4).flat_map(|_| 0..keys)).chunks(2000) {
+        let mut pipeline = Pipeline::default();
+        pipeline.add(&[b"SET", b"report", &report]);
+        batch.iter().for_each(|number| pipeline.add(&[b"EXPIRE", format!("session:{number}").as_bytes(), b"9999"]));
+        writer.client.exchange(&pipeline)?;
+    }
+    Ok(())
+}
+
+fn write_in_rounds(site: &Site, random: &mut Random) -> io::Result<()> {
+    let (clients, value) = (magnitude(random, 4, CLIENTS_MAX), vec![b'v'; magnitude(random, 100, 30_000) as usize]);
+    let traffic_bytes = site.scenario.container_bytes() * TRAFFIC_CONTAINERS;
+    let mut pipeline = Pipeline::default();
+    for number in 0..(traffic_bytes / value.len() as u64).min(WRITES_MAX) / clients / 2 {
+        let [first, second] = ["a", "b"].map(|side| format!("round:{side}{number}"));
+        pipeline.add(&[b"MSET", first.as_bytes(), &value, second.as_bytes(), &value]);
+        pipeline.add(&[b"GET", first.as_bytes()]);
+    }
+    println!("  {clients} clients, {} bytes: {:?}", value.len(), together(site.address(), clients, &pipeline));
     Ok(())
 }
 

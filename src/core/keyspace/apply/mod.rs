@@ -164,7 +164,7 @@ impl Keyspace {
     ) -> Result<Read, usize> {
         let at = ReadAt { clock: at.clock.max(self.log_time()), ..at };
         let caller = Caller { is_script, ..Caller::CURRENT };
-        if let Some(slot) = self.foreign_slot_of_read(spec, args, at) {
+        if let Some(slot) = self.foreign_slot(spec, args, at.selection, caller.seen, at.is_weak) {
             return Ok(Read::NotOwner(slot));
         }
         let key_at = |position| FullKey::new(at.selection.database, args.get(position));
@@ -198,28 +198,14 @@ impl Keyspace {
         args: Args<'_>,
         selection: Selection,
         seen: u64,
+        ignores_key_locks: bool,
     ) -> Option<Slot> {
         if self.ledger.rounds().has_parts()
+            && !ignores_key_locks
             && let Some(slot) = rounds::locked_slot_of(self, spec, args, selection)
         {
             return Some(slot);
         }
-        self.closed_slot(spec, args, selection, seen)
-    }
-
-    #[inline(always)]
-    pub(super) fn foreign_slot_of_read(&self, spec: &CommandSpec, args: Args<'_>, at: ReadAt) -> Option<Slot> {
-        if self.ledger.rounds().has_parts()
-            && !at.is_weak
-            && let Some(slot) = rounds::locked_slot_of(self, spec, args, at.selection)
-        {
-            return Some(slot);
-        }
-        self.closed_slot(spec, args, at.selection, Caller::CURRENT.seen)
-    }
-
-    #[inline(always)]
-    fn closed_slot(&self, spec: &CommandSpec, args: Args<'_>, selection: Selection, seen: u64) -> Option<Slot> {
         match spec.single_slot(args, selection.database) {
             Some(slot) => (!self.admits(slot, seen)).then_some(slot),
             None => self.foreign_slot_of_several(spec, args, selection, seen),
@@ -536,6 +522,6 @@ impl Apply<'_> {
     /// The first slot of a request that the entry may not use, if any.
     #[inline(always)]
     pub(super) fn foreign_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Slot> {
-        self.state.foreign_slot(spec, args, self.scope.selection, self.scope.caller.seen)
+        self.state.foreign_slot(spec, args, self.scope.selection, self.scope.caller.seen, false)
     }
 }

@@ -243,7 +243,7 @@ impl Apply<'_> {
                 // Require all slots, or with several shards it would cover only some (docs/internals/consistency.md: each slot once, R15).
                 return Slot::all().find(|slot| !self.admits(*slot) || rounds.has_slot(*slot));
             }
-            self.state.foreign_slot(spec, args, selection, self.scope.caller.seen)
+            self.state.foreign_slot(spec, args, selection, self.scope.caller.seen, false)
         })
     }
 }

@@ -294,7 +294,7 @@ impl Keyspace {
             work.add_steps(database, args, steps);
         }
         steps.saturating_add(of_bytes(args.bytes().len())) >= slow_steps
-            && self.foreign_slot_of_read(spec, args, at).is_none()
+            && self.foreign_slot(spec, args, at.selection, u64::MAX, at.is_weak).is_none()
             && !spec.key_positions(args).any(is_unsettled)
     }
 }

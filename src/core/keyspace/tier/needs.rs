@@ -336,7 +336,7 @@ impl DiskView<&Keyspace> {
 
     /// The first slot of a read that is not served here, if any.
     pub fn foreign_slot_of(&self, args: Args<'_>, at: ReadAt) -> Option<Slot> {
-        self.keyspace.foreign_slot_of_read(resolve(args).ok()?, args, at)
+        self.keyspace.foreign_slot(resolve(args).ok()?, args, at.selection, u64::MAX, at.is_weak)
     }
 
     /// The addresses of all keys that blocked clients name, including destinations.

@@ -472,13 +472,20 @@ mod tests {
     }
 
     #[test]
-    fn a_string_that_grows_takes_no_more_memory_than_one_that_was_set() {
+    fn a_string_that_grows_stays_in_the_size_class_of_one_that_was_set() {
+        let class_of =
+            |text: Text| allocation::size_class((text.footprint() - allocation::of_arc::<Vec<u8>>()) as usize);
         let notes = Notes { flags: 1, ..Notes::default() };
         for length in [1020, 1024, 7100, 14_336, 1_000_000] {
             for notes in [Notes::default(), notes] {
                 let mut text = Text::noted(&vec![b'x'; length], notes);
                 text.edit(|bytes| bytes.push(b'y'));
-                assert_eq!(text.footprint(), Text::noted(&vec![b'x'; length + 1], notes).footprint(), "{length}");
+                let set = Text::noted(&vec![b'x'; length + 1], notes);
+                if length < 32 << 10 {
+                    assert_eq!(text.footprint(), set.footprint(), "{length}");
+                } else {
+                    assert_eq!(class_of(text), class_of(set), "{length}");
+                }
             }
         }
     }

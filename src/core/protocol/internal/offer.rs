@@ -65,6 +65,11 @@ impl Offer {
         }
     }
 
+    #[inline]
+    pub fn is_short(self) -> bool {
+        self.pressure > Pressure::None
+    }
+
     /// Whether a critical state has lasted so long that writes fail instead of waiting.
     pub fn stays_critical(self) -> bool {
         self.is_critical && self.pressure == Pressure::Full

@@ -1,12 +1,12 @@
 //! The apply loop: it applies committed entries and snapshots to the log's state machine, and passes their outcomes to the other parts.
 
 pub(super) mod backlog;
+mod catching_up;
 mod poison;
 pub(super) mod quarantine;
 pub(super) mod replay;
 pub(super) mod stops;
 
-use super::catch_up_growth::CatchUpGrowth;
 use super::{Context, Replica, Turn, timing};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
@@ -48,7 +48,7 @@ struct Stop {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// The part waits for the script budget, for a read, or for the next turn.
+    /// The part waits for the script budget, for a read, for memory, or for the next turn.
     Waits,
     /// It needs a fork.
     Slow,
@@ -185,7 +185,7 @@ impl Replica {
     }
 
     fn apply_parts<'a>(&mut self, mut parts: impl Iterator<Item = Part<'a>>, turn: &mut Turn<'_>) -> Option<Stop> {
-        let mut ahead = Vec::with_capacity(PREFETCHED_ENTRIES);
+        let (mut ahead, catches_up) = (Vec::with_capacity(PREFETCHED_ENTRIES), catching_up::catches_up(self));
         loop {
             ahead.extend(parts.by_ref().take(PREFETCHED_ENTRIES));
             match ahead.len() {
@@ -198,6 +198,7 @@ impl Replica {
                 if follows_read
                     || self.log.backlog().steps().ends_turn()
                     || !self.log.backlog().may_run_scripts() && has_scripts(&part, turn.spans)
+                    || catches_up && !catching_up::has_memory_for(self, &part, turn)
                 {
                     return Some(Stop { place: (part.index, part.number), cause: Cause::Waits });
                 }
@@ -321,24 +322,6 @@ impl Replica {
         let place = ControlReply::Marked(MarkPlace { index: part.index, term: part.term });
         serde_json::to_writer(&mut *turn.scratch, &place).expect("numbers always serialize");
         EntryOutcome::Reply
-    }
-
-    /// Requests a snapshot once the entries that the replica has missed would take its node further beyond its limit (M28).
-    /// `data_room` is what the node may still add, if it is short of memory.
-    pub(super) fn limit_catch_up(&mut self, data_room: Option<u64>) {
-        if !self.group().lacks_committed() && !self.group().has_requested(LogIndex(u64::MAX)) {
-            self.snapshots.growth = CatchUpGrowth::default();
-            return;
-        }
-        // The node has reserved no room for the slots that arrived while it was away.
-        let aside_bytes = self.migration.aside_bytes(self.log.machine());
-        let is_at_risk = self.keyspace().is_some() && data_room.is_some_and(|bytes| aside_bytes >= bytes);
-        if self.snapshots.growth.observe(self.share.accounted_bytes() + aside_bytes, is_at_risk) {
-            tracing::info!(shard = %self.shard(), "the replica requests a snapshot, because its node lacks the memory to replay the log");
-        }
-        if self.snapshots.growth.is_excessive() {
-            self.log.group_mut().request_snapshot();
-        }
     }
 
     /// Whether it can do without its state, once its backlog is applied, because a snapshot at `index` is arriving. Only a replica whose

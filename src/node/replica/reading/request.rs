@@ -3,7 +3,7 @@
 use crate::keyspace::{ReadAt, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::limits::permits::Permit;
+use crate::node::memory::permits::Permit;
 use crate::node::reads::WaitingRead;
 use crate::node::replica::Context;
 use crate::topology::{LogIndex, LogTime, Selection, SlotEpoch};

@@ -1,8 +1,8 @@
 //! Long scripts share a time budget, and a replica whose scripts diverged gets a snapshot from the leader.
 
 use super::*;
-use crate::node::limits::reclaiming::Reclaiming;
 use crate::node::machine::MachineLoader;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::node::replica::{Context, TurnBuffers};
 use crate::protocol::internal::request_kind::TxnKind;
 use crate::protocol::internal::transaction;
@@ -79,9 +79,9 @@ fn a_leader_drops_its_logged_sources_when_memory_is_scarce_and_logs_them_again()
         let mut buffers = TurnBuffers::default();
         let turn = &mut buffers.turn(now, wall, &mut trio.told);
         let leader = trio.engines[0].replica_mut(SHARD).unwrap();
-        leader.admission.set_reclaiming(scarce);
+        leader.admission.shard_memory_mut().follow(Default::default(), scarce);
         leader.admission.reclaim_sources(context!(leader, turn));
-        leader.admission.set_reclaiming(Reclaiming::default());
+        leader.admission.shard_memory_mut().follow(Default::default(), Reclaiming::default());
         trio.ticks(4);
         assert_eq!(trio.replica(1).keyspace().unwrap().logged_source_bytes(), 0);
     }

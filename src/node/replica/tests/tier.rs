@@ -6,9 +6,8 @@ use std::path::Path;
 use super::forks::with_threshold;
 use super::*;
 use crate::keyspace::SLOW_STEPS;
-use crate::net::gauge::Anchor;
 use crate::node::actions::Job;
-use crate::node::limits::permits::{Lane, Permits};
+use crate::node::memory::permits::{Lane, Permits};
 use crate::node::tier::{Pool, ReplicaFiles, ReplicaStore, TierStats};
 use crate::protocol::reports::memory::CgroupShare;
 use crate::storage::snapshot::Replaced;
@@ -169,7 +168,7 @@ impl Story {
         keyspace.disk_mut().drop_all_records();
         let memory = story.trio.engines[node].memory();
         memory.share_cgroup(Some(CgroupShare::new(64 << 20, 1)));
-        memory.permits().gauge().record(memory.plan().unwrap().tight_bytes(), Anchor::default());
+        memory.use_up();
         story
     }
 

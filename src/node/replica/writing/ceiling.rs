@@ -7,10 +7,10 @@
 //! answered before a later write of its client is accepted (docs/internals/consistency.md: in order, R1).
 
 use super::Admission;
-use super::raised_grant::RaisedGrant;
-use super::reply_wait::ReplyWait;
 use crate::keyspace::{Ceiling, Entry};
-use crate::node::limits::memory::{Headroom, Memory};
+use crate::node::memory::RaisedGrant;
+use crate::node::memory::ReplyWait;
+use crate::node::memory::{Headroom, NodeMemory};
 use crate::node::replica::Context;
 use crate::topology::Term;
 
@@ -65,7 +65,7 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
     let group = cx.log.group();
     let own = cx.proposals.ceiling().last.filter(|(term, _)| *term == group.term());
     let current = own.map_or(keyspace.ceiling(), |(_, ceiling)| ceiling);
-    let (ceiling, credit_bytes) = match admission.headroom() {
+    let (ceiling, credit_bytes) = match admission.shard_memory().headroom() {
         Some(headroom) => {
             let unapplied_bytes = group.log_bytes(cx.log.applied(), group.last_index()) + cx.proposals.bytes() + bytes;
             let raised = cx.proposals.ceiling().raised.as_ref().and_then(RaisedGrant::open_bytes);
@@ -75,9 +75,9 @@ fn renew(admission: &Admission, bytes: u64, cx: &mut Context<'_, '_>) {
         }
         None => (Ceiling::NONE, u64::MAX),
     };
-    let offer = admission.offer();
+    let offer = admission.shard_memory().offer();
     let reply_bytes = cx.proposals.ceiling().reply_wait.reply_bytes(keyspace, offer);
-    let is_scarce = admission.is_memory_scarce();
+    let is_scarce = admission.shard_memory().is_scarce();
     let ceiling = Ceiling { work: offer.work, reply_bytes, is_scarce, ..ceiling };
     // The unapplied part of the log may have a limit that an earlier leader has raised.
     if ceiling != current || own.is_none() && (ceiling.has_grant() || ceiling.has_offer()) {
@@ -117,12 +117,12 @@ pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
         cx.proposals.ceiling().reply_wait = ReplyWait::default();
         return;
     };
-    let offer = admission.offer();
+    let offer = admission.shard_memory().offer();
     let wait = &mut cx.proposals.ceiling().reply_wait;
     let had_excused = wait.excuses_any();
     let must_drop = wait.review(keyspace, offer, cx.turn.now);
     let has_changed = keyspace.ceiling().work != offer.work || had_excused || wait.excuses_any();
-    if has_changed || keyspace.is_memory_full() || admission.memory().is_full() || offer.stays_critical() {
+    if has_changed || keyspace.is_memory_full() || admission.shard_memory().has_no_headroom() {
         renew(admission, 0, cx);
         cx.proposals.ceiling().end_batch();
     }
@@ -136,7 +136,7 @@ pub fn review(admission: &Admission, cx: &mut Context<'_, '_>) {
 /// On a leader: proposes to resume writes if apply has paused them, once their memory is reserved. Call it after applied entries have
 /// been counted in `memory`.
 #[inline]
-pub fn resume_if_paused(memory: &Memory, cx: &mut Context<'_, '_>) {
+pub fn resume_if_paused(memory: &NodeMemory, cx: &mut Context<'_, '_>) {
     let is_paused = cx.log.led_keyspace().is_some_and(|keyspace| keyspace.are_writes_paused());
     if is_paused || cx.proposals.ceiling().raised.is_some() {
         follow_reservation(memory, is_paused, cx);
@@ -156,7 +156,7 @@ pub fn resume_if_paused(memory: &Memory, cx: &mut Context<'_, '_>) {
 }
 
 #[cold]
-fn follow_reservation(memory: &Memory, is_paused: bool, cx: &mut Context<'_, '_>) {
+fn follow_reservation(memory: &NodeMemory, is_paused: bool, cx: &mut Context<'_, '_>) {
     // The next reservation must see what this one has added.
     memory.publish();
     let wanted_bytes = cx.log.led_keyspace().map_or(0, |keyspace| keyspace.wanted_bytes());

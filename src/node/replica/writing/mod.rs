@@ -8,9 +8,7 @@ mod backpressure;
 pub mod ceiling;
 pub mod pending;
 mod prospects;
-mod raised_grant;
 mod replay_meter;
-mod reply_wait;
 pub mod scripts;
 pub mod subscribers;
 
@@ -22,15 +20,13 @@ use crate::keyspace::{Entry, Keyspace, waiter_bytes_max};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::{Room, ShardRoom};
-use crate::node::limits::memory::{self, Headroom, Memory, Tenant};
-use crate::node::limits::permits::{COPIES, CROSS_SHARD_COPIES, Claim, Lane, Permit};
-use crate::node::limits::reclaiming::{KEPT_BYTES_MIN, Reclaiming};
+use crate::node::memory::permits::{COPIES, CROSS_SHARD_COPIES, Claim, Lane, Permit};
+use crate::node::memory::{self, Delay, Demand, NodeMemory, ShardMemory, Verdict};
 use crate::node::parking::ClientKey;
 use crate::planted::{self, Bug};
 use crate::protocol::errors::SizeLimit;
 use crate::protocol::internal::frame::{LONG_REQUEST_BYTES, RefusalReason};
 use crate::protocol::internal::identity::Identity;
-use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
@@ -40,28 +36,30 @@ use crate::topology::{LogTime, Slot};
 
 /// A shorter blocking command has few keys.
 const WIDE_WAITER_BYTES: usize = 128;
-/// Smaller predictions are reclaimed only while a member is critical.
-const PREDICTION_BYTES_MIN: usize = 1 << 20;
 
 /// Admission control for writes, by the memory and disk space that are left.
 #[derive(Default)]
 pub struct Admission {
-    memory: Memory,
-    _tenant: Option<Tenant>,
+    memory: ShardMemory,
     /// Which writes the shard's disks have space for.
     room: ShardRoom,
-    /// The memory that all members of the shard offer.
-    offer: Offer,
-    reclaiming: Reclaiming,
 }
 
 impl Admission {
-    pub fn new(memory: Memory) -> Self {
-        Self { _tenant: Some(memory.add_tenant()), memory, ..Self::default() }
+    pub fn new(memory: NodeMemory) -> Self {
+        Self { memory: ShardMemory::new(memory), room: ShardRoom::default() }
     }
 
-    pub const fn memory(&self) -> &Memory {
+    pub const fn memory(&self) -> &NodeMemory {
+        self.memory.node()
+    }
+
+    pub const fn shard_memory(&self) -> &ShardMemory {
         &self.memory
+    }
+
+    pub const fn shard_memory_mut(&mut self) -> &mut ShardMemory {
+        &mut self.memory
     }
 
     pub const fn room(&self) -> ShardRoom {
@@ -72,72 +70,21 @@ impl Admission {
         self.room = room;
     }
 
-    pub const fn offer(&self) -> Offer {
-        self.offer
-    }
-
-    pub const fn set_offer(&mut self, offer: Offer) {
-        self.offer = offer;
-    }
-
-    pub const fn set_reclaiming(&mut self, reclaiming: Reclaiming) {
-        self.reclaiming = reclaiming;
-    }
-
     /// On a leader: drops the logged script sources if this node needs their memory, or any member is short.
     pub fn reclaim_sources(&self, cx: &mut Context<'_, '_>) {
         if cx.log.accepts_proposals() && self.room.room > Room::Nothing {
-            let bytes_max = if self.is_container_short() { KEPT_BYTES_MIN } else { self.reclaiming.kept_bytes_max() };
-            scripts::ReplicatedSources(cx).keep_within(bytes_max);
+            scripts::ReplicatedSources(cx).keep_within(self.memory.source_bytes_max());
         }
     }
 
-    /// What the shard may still take. `None` if nothing limits that.
-    pub fn headroom(&self) -> Option<Headroom> {
-        if self.offer.stays_critical() { Some(Headroom::CRITICAL) } else { self.memory.headroom() }
-    }
-
-    /// Whether writes that add data must wait, for eviction or for a member that is short of memory.
-    #[inline]
-    pub fn delays_growth(&self) -> bool {
-        self.offer.pressure == Pressure::Short || self.memory.is_eviction_behind()
-    }
-
-    /// Whether even removals must wait, because they would copy what a critical member's frozen copy holds (M27).
-    #[inline]
-    pub fn delays_all_writes(&self) -> bool {
-        self.offer.has_frozen_copy && !planted::is(Bug::RemovalsCopyFrozenData)
-    }
-
-    pub(super) fn is_container_short(&self) -> bool {
-        self.offer.pressure > Pressure::None
-    }
-
-    /// Whether this node reclaims memory, or any member is short.
-    fn is_memory_scarce(&self) -> bool {
-        self.reclaiming.is_active() || self.is_container_short() || self.memory.permits().is_short()
-    }
-
-    /// The resource shortage that rejects writes that add data, if any.
+    /// The lack of memory or disk space that rejects writes that add data, if any.
     pub fn shortage(&self) -> Option<Shortage> {
-        match self.room.room {
-            Room::Enough => {
-                (self.memory.is_full() || self.offer.pressure == Pressure::Full).then_some(Shortage::Memory)
-            }
-            Room::Little | Room::Nothing => Some(Shortage::Disk),
+        match self.memory.verdict(Demand::GROWTH) {
+            Verdict::Reject(Shortage::CriticalMemory) => Some(Shortage::CriticalMemory),
+            _ if self.room.room < Room::Enough => Some(Shortage::Disk),
+            Verdict::Reject(shortage) => Some(shortage),
+            Verdict::Admit | Verdict::Wait(_) => None,
         }
-    }
-
-    /// The shortage that the shard reports with its prepares.
-    pub fn shortage_of_prepares(&self) -> Option<Shortage> {
-        let is_critical = self.offer.stays_critical();
-        if is_critical && !planted::is(Bug::CriticalIgnored) { Some(Shortage::CriticalMemory) } else { self.shortage() }
-    }
-
-    /// What an attempt may keep of its predictions. Without any, a script takes a round trip for each step, and may time out.
-    pub fn prediction_bytes_max(&self) -> usize {
-        let least_bytes = if self.offer.is_critical { 0 } else { PREDICTION_BYTES_MIN };
-        self.reclaiming.kept_bytes_max().max(least_bytes)
     }
 
     /// Whether a request needs a permit. A blocked client takes far more memory than its request.
@@ -157,7 +104,7 @@ impl Admission {
         now: Moment,
     ) -> Result<Permit, RefusalReason> {
         let length = body.len();
-        if kind.is_write() && length > self.offer.work.request_bytes() {
+        if kind.is_write() && length > self.memory.offer().work.request_bytes() {
             return Err(RefusalReason::TooLong);
         }
         let bytes = match kind {
@@ -168,10 +115,10 @@ impl Admission {
         };
         // The node's own port cannot retry, and limits its clients itself.
         if !ticket.is_of_proxy() {
-            return Ok(self.memory.permits().force(Lane::Requests, bytes));
+            return Ok(self.memory().permits().force(Lane::Requests, bytes));
         }
         let claim = Claim { lane: Lane::Requests, owner: ClientKey::of(ticket).permit_owner(), bytes };
-        self.memory.permits().claim(claim, now).ok_or(RefusalReason::Backpressure)
+        self.memory().permits().claim(claim, now).ok_or(RefusalReason::Backpressure)
     }
 
     /// On a leader: adds a write to the proposals, or answers it.
@@ -185,41 +132,8 @@ impl Admission {
         cx: &mut Context<'_, '_>,
     ) {
         let &Incoming { head, body, ticket, deadline, permit } = request;
-        if let Some(slot) = head.slot {
-            if migration.is_frozen(slot) {
-                return migration.redirect_or_hold(ticket, slot, deadline, cx);
-            }
-            if let Some(foreign) = foreign_on_arrival(slot, request, kind, migration, cx) {
-                return migration.turn_away(ticket, foreign, deadline, cx);
-            }
-            // Blocking commands are not throttled: they write little, and may wait for long.
-            if !kind.is_blocking() && !migration.admits(slot, body.len(), cx.turn.now) {
-                return cx.refuse(ticket, RefusalReason::Busy);
-            }
-        }
-        if self.room.room < Room::Enough
-            && let Some(reason) = self.lacks_room_for(kind, body, cx.log, cx.turn.spans)
-        {
-            return cx.refuse(ticket, reason);
-        }
-        let keyspace = cx.log.keyspace();
-        if let Some(paused) = keyspace.filter(|it| it.are_writes_paused())
-            && let Some(reason) = refusal_during_pause(kind, paused)
-        {
-            return cx.refuse(ticket, reason);
-        }
-        if (self.memory.is_full() || self.offer.pressure == Pressure::Full)
-            && may_reject(request, kind, cx.log)
-            && memory::request_adds(kind, body, cx.turn.spans)
-        {
-            return reject(request, kind, SizeLimit::Memory, cx);
-        }
-        if self.offer.is_critical && self.refuses_while_critical(request, kind, cx) {
+        if !passes_moves(request, kind, migration, cx) || !self.has_room_for(request, kind, cx) {
             return;
-        }
-        if self.delays_growth() && (memory::request_adds(kind, body, cx.turn.spans) || scripts::may_call(kind, body)) {
-            cx.counts.eviction_waits += u64::from(self.offer.pressure == Pressure::None);
-            return cx.refuse(ticket, RefusalReason::Busy);
         }
         let time = cx.clock();
         if alarms.meets_backlog(|| kind.body(body), head.selection, time, cx) {
@@ -235,7 +149,7 @@ impl Admission {
         let body = if scripts::may_call(kind, body) || scripts::is_read_by_hash(kind, body, cx.turn.spans) {
             // Another replica is about to lead.
             let yields = self.room.room < Room::Enough && self.room.is_elsewhere;
-            let shortage = if yields { Err(RefusalReason::Busy) } else { Ok(self.shortage()) };
+            let shortage = if yields { Err(RefusalReason::Busy) } else { Ok(self.shortage().map(of_script)) };
             match scripts::prepare_calls(kind, body, time, shortage, cx) {
                 Ok(other) => rewritten = other,
                 Err(reason) => return cx.refuse(ticket, reason),
@@ -262,37 +176,46 @@ impl Admission {
         }
         ceiling::make_room(self, body.len(), cx);
         propose_guard(kind, head.slot, time, cx);
-        let overhead_bytes = memory::key_overhead_bytes(&self.memory, kind, body, cx.turn.spans);
-        let carry = |bytes: usize| self.memory.carry(bytes + overhead_bytes);
+        let overhead_bytes = memory::key_overhead_bytes(self.memory(), kind, body, cx.turn.spans);
+        let carry = |bytes: usize| self.memory().carry(bytes + overhead_bytes);
         let waiting =
             |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)), permit: permit.transfer() });
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
     }
 
-    /// Answers a write that is not known to be safe on a critical member (M20). Returns whether it did. Like a write that adds data, it
-    /// first waits for the shortage to end. After that, a transaction is left to the grant of zero.
-    #[cold]
-    fn refuses_while_critical(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
-        if matches!(kind, WriteKind::Cancel { .. }) {
+    /// Whether the shard has the disk space and the memory for a write. If not, this has answered it.
+    #[inline(always)]
+    fn has_room_for(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+        if self.room.room < Room::Enough
+            && let Some(reason) = self.lacks_room_for(kind, request.body, cx.log, cx.turn.spans)
+        {
+            cx.refuse(request.ticket, reason);
             return false;
         }
-        if self.delays_all_writes() {
-            cx.refuse(request.ticket, RefusalReason::Backpressure);
-            return true;
-        }
-        if !memory::may_take_memory(kind.body(request.body), cx.turn.spans) {
+        if let Some(paused) = cx.log.keyspace().filter(|it| it.are_writes_paused())
+            && let Some(reason) = refusal_during_pause(kind, paused)
+        {
+            cx.refuse(request.ticket, reason);
             return false;
         }
-        if !self.offer.stays_critical() {
-            cx.refuse(request.ticket, RefusalReason::Busy);
-            return true;
+        self.memory.is_calm() || matches!(kind, WriteKind::Cancel { .. }) || self.follow_verdict(request, kind, cx)
+    }
+
+    /// Returns whether the write is admitted, and answers it otherwise.
+    #[inline(never)]
+    fn follow_verdict(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+        let (has_scripts, is_rejectable) = (scripts::may_call(kind, request.body), may_reject(request, kind, cx.log));
+        match self.memory.verdict(Demand::of(kind, request.body, has_scripts, is_rejectable, cx.turn.spans)) {
+            Verdict::Admit => return true,
+            Verdict::Reject(_) => reject(request, kind, SizeLimit::Memory, cx),
+            // This refusal gives the write more time.
+            Verdict::Wait(Delay::FrozenCopy) => cx.refuse(request.ticket, RefusalReason::Backpressure),
+            Verdict::Wait(delay) => {
+                cx.counts.eviction_waits += u64::from(delay == Delay::Eviction);
+                cx.refuse(request.ticket, RefusalReason::Busy);
+            }
         }
-        let is_bound_by_grant = matches!(kind, WriteKind::Transaction(_));
-        let is_rejected = !is_bound_by_grant && may_reject(request, kind, cx.log);
-        if is_rejected {
-            reject(request, kind, SizeLimit::Memory, cx);
-        }
-        is_rejected
+        false
     }
 
     /// The reason to refuse a write for lack of disk space on the shard, if any. A write that may already have been executed must not be
@@ -319,6 +242,29 @@ impl Admission {
             ShardRoom { room, .. } => (room == Room::Nothing).then_some(RefusalReason::Busy),
         }
     }
+}
+
+/// Whether a write's slots are here, and their moves let it pass. If not, this has answered or held it.
+#[inline(always)]
+fn passes_moves(request: &Incoming<'_>, kind: &WriteKind, migration: &mut Migration, cx: &mut Context<'_, '_>) -> bool {
+    let &Incoming { head, body, ticket, deadline, .. } = request;
+    let Some(slot) = head.slot else { return true };
+    if migration.is_frozen(slot) {
+        migration.redirect_or_hold(ticket, slot, deadline, cx);
+    } else if let Some(foreign) = foreign_on_arrival(slot, request, kind, migration, cx) {
+        migration.turn_away(ticket, foreign, deadline, cx);
+    } else if kind.is_blocking() || migration.admits(slot, body.len(), cx.turn.now) {
+        // Blocking commands are not throttled: they write little, and may wait for long.
+        return true;
+    } else {
+        cx.refuse(ticket, RefusalReason::Busy);
+    }
+    false
+}
+
+/// A script on a critical member is bound by its grant instead.
+const fn of_script(shortage: Shortage) -> Shortage {
+    if matches!(shortage, Shortage::CriticalMemory) { Shortage::Memory } else { shortage }
 }
 
 /// The reason to refuse a write that apply would refuse during a pause. `Backpressure` gives it more time, because the shard is at work.

@@ -57,7 +57,7 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: b
         memory_limit_bytes: node.supervisor().memory().resident_limit_bytes(),
         working_memory: node.supervisor().offers().report(),
         own_limits: Some(node.supervisor().memory().own_limits()),
-        process_memory: Some(crate::node::limits::process::measure()),
+        process_memory: Some(crate::node::memory::process::measure()),
         store: telemetry.store_report(node),
         evicted_keys: node.supervisor().memory().report().evicted_keys,
         request_panics: request_panics(),

@@ -165,7 +165,7 @@ pub fn handle_memory_request(
 ) -> Result<(), FrameError> {
     let (number, json) = split_numbered(payload)?;
     let change: Option<SettingChange> = serde_json::from_slice(json).map_err(|_| FrameError::Malformed("memory"))?;
-    let process = Some(crate::node::limits::process::measure());
+    let process = Some(crate::node::memory::process::measure());
     let report = MemoryReport { process, machine_bytes: machine_memory_bytes(), ..supervisor.memory_report() };
     let command = match change {
         Some(SettingChange::Memory(change)) if change.config != report.config => {

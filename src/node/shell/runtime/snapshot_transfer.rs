@@ -22,9 +22,9 @@ use crate::consensus::{Message, SnapshotPoint, decode_message, encode_message, s
 use crate::net::tls::Stream;
 use crate::net::{Allocator, spawn_blocking, spawn_local};
 use crate::node::TICK;
-use crate::node::limits::memory::Memory;
-use crate::node::limits::reclaiming::FrozenCopies;
 use crate::node::machine::{FrozenMachine, Machine};
+use crate::node::memory::reclaiming::FrozenCopies;
+use crate::node::memory::{ArrivalMark, NodeMemory};
 use crate::node::shell::data_dir::{ReceiveError, SnapshotDir};
 use crate::protocol::internal::control::PeerRole;
 use crate::protocol::internal::frame::{Kind, put_message, split_frame};
@@ -285,9 +285,9 @@ async fn stream_in(
         it.engine.begin_receiving(shard, &offer)?;
         it.engine.reserve_for_snapshot((shard, at.index), footprint, (it.now, it.wall), it.answers)
     });
-    let mark_bytes = begun.await.unwrap_or_else(|| Err("the node is stopping".to_owned())).map_err(io::Error::other)?;
+    let mark = begun.await.unwrap_or_else(|| Err("the node is stopping".to_owned())).map_err(io::Error::other)?;
     let arrived = shared.borrow_mut().arrivals.begin(shard);
-    let mark = MemoryMark { memory: shared.borrow().supervisor().memory().clone(), bytes: mark_bytes };
+    let mark = MemoryMark { memory: shared.borrow().supervisor().memory().clone(), mark };
     let keeping = keep_stream(stream, (&mut unread, &arrived, &mark), snapshots, shard, id, point);
     let received = watch_progress(keeping, &arrived, |is_idle| {
         shared.borrow().engines().post(shard, move |it| it.engine.set_sender_idle(shard, is_idle));
@@ -323,15 +323,15 @@ async fn stream_in(
 
 /// The used memory that an incoming snapshot must not pass (M26).
 struct MemoryMark {
-    memory: Memory,
-    bytes: u64,
+    memory: NodeMemory,
+    mark: ArrivalMark,
 }
 
 impl MemoryMark {
     /// Waits until the node is below the mark, or fails if it stays above.
     async fn await_room(&self) -> io::Result<()> {
         let mut waited = Duration::ZERO;
-        while self.memory.permits().gauge().used_bytes() > self.bytes {
+        while self.mark.is_passed(&self.memory) {
             if waited >= if self.memory.frozen_copies().any() { SHORTAGE_WITH_COPY_MAX } else { SHORTAGE_MAX } {
                 return Err(io::Error::new(io::ErrorKind::OutOfMemory, "its node ran out of memory"));
             }

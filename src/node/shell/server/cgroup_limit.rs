@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::net::cgroup::{Cgroups, LimitedGroup, machine_memory_bytes};
 use crate::net::{kernel_memory, spawn_blocking};
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
 use crate::node::shell::runtime::SharedNode;
 use crate::protocol::prose::size;
 use crate::protocol::reports::memory::{CacheLimit, CgroupShare, MachineShare, MemoryPlan, OwnLimits};
@@ -111,7 +111,7 @@ impl CgroupLimit {
         }
     }
 
-    fn apply(&mut self, memory: &Memory, share: Option<CgroupShare>) {
+    fn apply(&mut self, memory: &NodeMemory, share: Option<CgroupShare>) {
         let process_bytes = share.map(|share| share.bytes() * self.nodes_in_process as u64);
         kernel_memory::watch(self.tightest_group.clone().zip(process_bytes));
         memory.fork_pool().set_process_bytes(process_bytes.unwrap_or(self.machine_bytes));

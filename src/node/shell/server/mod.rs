@@ -23,7 +23,7 @@ use super::runtime::{Node, SharedNode, Transfer, serve_link, snapshot_transfer};
 use super::telemetry::Telemetry;
 use crate::net::{Moment, descriptors, scheduling, spawn_local};
 use crate::node::actions::NodeAction;
-use crate::node::limits::process::MemoryGauge;
+use crate::node::memory::process::MemoryGauge;
 use crate::node::shell::runtime::snapshot_transfer::SnapshotHeader;
 use crate::node::supervisor::{DISK_LOOK_TICKS, Duty};
 use crate::node::workers::{ConnectionId, Engines};

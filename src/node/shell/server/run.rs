@@ -25,7 +25,7 @@ use crate::net::listen::listen_single;
 use crate::net::tls::{Keyring, TlsCredentials};
 use crate::net::{Allocator, Clock, Entropy, Origin, descriptors, spawn_local};
 use crate::node::TICK;
-use crate::node::limits::process::RunningNode;
+use crate::node::memory::process::RunningNode;
 use crate::node::options::EngineOptions;
 use crate::node::shell::control::ControlPlane;
 use crate::node::shell::data_dir::{NodeData, NodeDataError};

@@ -1,7 +1,7 @@
 //! A leader without a memory limit, and a follower in a container of 256 MiB.
 
 use super::*;
-use crate::node::limits::process::MemoryReading;
+use crate::node::memory::process::MemoryReading;
 use crate::protocol::errors;
 use crate::protocol::internal::request_kind::{RequestKind, WriteKind};
 use crate::protocol::reports::memory::CgroupShare;

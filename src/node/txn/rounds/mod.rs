@@ -33,7 +33,7 @@ use super::{Addressee, TxnAction, TxnActions, TxnContext};
 use crate::keyspace::{Keyspace, is_fenced, review_part};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::limits::permits::Permit;
+use crate::node::memory::permits::Permit;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LockReport;
 use crate::protocol::internal::frame::RefusalReason;

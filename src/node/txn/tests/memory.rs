@@ -1,8 +1,7 @@
 //! Participants that are short of memory.
 
 use super::*;
-use crate::net::gauge::Anchor;
-use crate::node::limits::permits::{Lane, Permit, Permits};
+use crate::node::memory::permits::{Lane, Permit, Permits};
 use crate::protocol::errors;
 use crate::protocol::internal::txn::LockName;
 use crate::protocol::reports::memory::CgroupShare;
@@ -35,7 +34,7 @@ fn pair_without_free_memory(is_remote: bool) -> (Leader, Leader) {
 
 fn fill(leader: &Leader) {
     leader.memory.share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
-    leader.memory.permits().gauge().record(leader.memory.plan().unwrap().tight_bytes(), Anchor::default());
+    leader.memory.use_up();
 }
 
 /// Takes all that a node without free memory has for prepares.

@@ -53,7 +53,7 @@ struct Leader {
     freezes: usize,
     is_disk_full: bool,
     shortage: Option<Shortage>,
-    memory: Memory,
+    memory: NodeMemory,
     slow_steps: u64,
     is_stalled: bool,
     /// Forks that have not run.
@@ -101,7 +101,7 @@ impl Leader {
             freezes: 0,
             is_disk_full: false,
             shortage: None,
-            memory: Memory::default(),
+            memory: NodeMemory::default(),
             slow_steps: u64::MAX,
             is_stalled: false,
             forks: Vec::new(),

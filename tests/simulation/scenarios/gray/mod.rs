@@ -354,7 +354,8 @@ fn slow_disks_still_elect_a_leader() {
         let leader = run.world.leader(run.spared[0]).unwrap();
         run.world.end(leader, false);
         // A shard has no leader during a transfer, so the balancer must not begin one just before the check.
-        run.until(CHECKED.start - 5 * SECOND_US);
+        // With such disks, a transfer takes as long as an election.
+        run.until(CHECKED.start - 15 * SECOND_US);
         while run.world.now_us < CHECKED.start {
             step(&mut run.world, &mut run.clients, None);
         }

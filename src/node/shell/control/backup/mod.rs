@@ -25,7 +25,7 @@ use super::spill_file::SpillPlace;
 use crate::consensus::{LogEntry, SpoolOutcome, SpoolTask};
 use crate::net::tls::Stream;
 use crate::net::{Moment, spawn_blocking};
-use crate::node::limits::reclaiming::FrozenCopies;
+use crate::node::memory::reclaiming::FrozenCopies;
 use crate::node::replica::Replica;
 use crate::node::shell::runtime::{SharedNode, background, handshake, snapshot_transfer};
 use crate::node::spool::SpoolJob;

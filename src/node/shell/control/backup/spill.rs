@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::node::TICK;
-use crate::node::limits::reclaiming::{FrozenCopies, RunningSpill};
+use crate::node::memory::reclaiming::{FrozenCopies, RunningSpill};
 use crate::node::shell::control::spill_file::{SpillFile, SpillPlace};
 
 /// An empty piece is the end.

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::node::memory::Purpose;
 use arc_swap::ArcSwapOption;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -115,6 +116,8 @@ struct Published {
     key_labels: queues::KeyLabels,
     disk_free_bytes: Option<u64>,
     gauges: Vec<Metric>,
+    /// In the order of [`Purpose::ALL`].
+    held_bytes: [u64; Purpose::ALL.len()],
     replicas: Vec<PublishedReplica>,
     queues: queues::CountedQueues,
 }
@@ -222,6 +225,7 @@ impl NodeMetrics {
             key_labels,
             disk_free_bytes: supervisor.disks().free_bytes(),
             gauges: read(NODE_GAUGES, |value| value(&of_node)),
+            held_bytes: Purpose::ALL.map(|purpose| supervisor.memory().held_bytes(purpose)),
             replicas: answers.into_iter().flatten().chain(silent).map(with_load).collect(),
             queues,
         }
@@ -295,6 +299,11 @@ impl MetricsSource for NodeMetrics {
         for (name, help, value) in &published.gauges {
             registry.register(*name, *help, ConstGauge::new(signed(*value)));
         }
+        let held = Purpose::ALL.iter().zip(published.held_bytes).map(|(purpose, bytes)| {
+            let help = "Memory that is set aside for a request, fetch, prepare, snapshot, slots or grant in progress";
+            (("memory_held_bytes", help, bytes), vec![("purpose", purpose.name())])
+        });
+        families(registry, held.collect(), set_gauge);
         security::register_metrics(registry, &self.keyring);
         upgrade::register_metrics(registry);
         // Not every file system reports free space.
@@ -445,6 +454,7 @@ mod tests {
             key_labels: queues::KeyLabels::Names,
             disk_free_bytes: Some(0),
             gauges: read(NODE_GAUGES, |_| 0),
+            held_bytes: Default::default(),
             replicas: vec![replica],
             queues: queues::CountedQueues::example(),
         });

@@ -32,34 +32,36 @@
 //! - While memory is full, writes that do not count as adding data still run, such as `EXPIRE`, `XREADGROUP` (1,000
 //!   entries at a time) and scripts that begin by deleting. None of these may add data while a member is critical.
 
+pub mod lowered_limit;
+mod settings;
+pub mod weight;
+
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
+use self::settings::Settings;
+use self::weight::Weight;
 use super::counter::Counter;
-use super::fork_pool::ForkPool;
-use super::intake::Intake;
-use super::permits::Permits;
-use super::prepare_permits::PreparePermits;
-use super::reclaiming::FrozenCopies;
-use super::reservations::{Reservation, Reservations};
-use super::settings::Settings;
-use super::weight::Weight;
-use crate::keyspace::{LocalSizing, put_rejected, record_slot};
+use super::ledger::{Ledger, Mark, Purpose};
+use super::pools::fork_pool::ForkPool;
+use super::pressure::reclaiming::FrozenCopies;
+use super::queues::permits::Permits;
+use super::queues::prepare_permits::PreparePermits;
+use super::queues::replay_turn::TurnQueue;
+use super::queues::reservations::{Reservation, Reservations};
+use crate::keyspace::LocalSizing;
 use crate::net::lock;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, Flag, Route, resolve};
 use crate::protocol::excess::{GROWTH_WHILE_FULL_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::protocol::internal::request_body::RequestBody;
-use crate::protocol::internal::request_kind::WriteKind;
-use crate::protocol::internal::split::next_part;
 use crate::protocol::reports::memory::{CgroupShare, MachineShare, MemoryPlan, MemoryReport, OwnLimits, lower_limit};
-use crate::protocol::resp::request::{Args, Span};
 use crate::topology::gates::DIVIDED_MACHINES_FROM;
-use crate::topology::{Catalog, EvictionPolicy, Level, MemoryRecord, Revision, Selection, Slot};
+use crate::topology::{Catalog, EvictionPolicy, Level, MemoryRecord, Revision};
 
 /// How far writes may be ahead of eviction, unless the plan allows less. Those in flight have a limit of their own.
 const OVERSHOOT_BYTES_MAX: u64 = 32 << 20;
+/// A busy node may exceed its limit by 1/N.
+const BUSY_OVERSHOOT_ONE_IN: u64 = 8;
 /// Under a volatile policy, 1/N of the limit may be in flight however little is evictable. Otherwise pipelines would crawl.
 const IN_FLIGHT_ONE_IN: u64 = 64;
 
@@ -82,7 +84,7 @@ const STEP_BYTES: u64 = 64 << 10;
 
 /// A node's memory accounting, as one engine sees it. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Memory(Arc<OfEngine>);
+pub struct NodeMemory(Arc<OfEngine>);
 
 #[derive(Debug, Default)]
 struct OfEngine {
@@ -123,7 +125,7 @@ struct OfNode {
     permits: Permits,
     prepare_permits: PreparePermits,
     frozen_copies: FrozenCopies,
-    intake: Intake,
+    replay_turns: TurnQueue,
 }
 
 /// What a node with a memory limit can still take.
@@ -156,7 +158,7 @@ impl Drop for Tenant {
     }
 }
 
-impl Memory {
+impl NodeMemory {
     /// Starts with no usage. A `limit_bytes` of zero means no limit.
     pub fn new(limit_bytes: u64) -> Self {
         let memory = Self::default();
@@ -232,7 +234,7 @@ impl Memory {
 
     /// Whether a replica is arriving, or a cache is evicting keys for one.
     pub fn awaits_snapshot(&self) -> bool {
-        self.intake().promised_bytes() > 0 || lock(&self.0.node.settings).set_aside_bytes > 0
+        self.held_bytes(Purpose::Snapshot) > 0 || lock(&self.0.node.settings).set_aside_bytes > 0
     }
 
     /// What a cache has for its data and for further arriving replicas. Zero without a limit.
@@ -264,7 +266,7 @@ impl Memory {
             let overshoot = settings.plan().map_or(u64::MAX, MemoryPlan::overshoot_bytes);
             node.overshoot_bytes.store(overshoot.min(OVERSHOOT_BYTES_MAX), Relaxed);
             node.fork_pool.follow_limit(resident, settings.plan());
-            node.permits.follow(settings.plan());
+            self.ledger().follow(settings.plan());
             node.has_disk.store(config.disk_bytes > 0, Relaxed);
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
@@ -336,7 +338,7 @@ impl Memory {
     }
 
     /// Replaces an engine's weight, and returns the new sum. Writers do not wait for excess that cannot be freed for now.
-    pub(in crate::node) fn reweigh(&self, before: &Weight, after: &Weight) -> Weight {
+    pub fn reweigh(&self, before: &Weight, after: &Weight) -> Weight {
         let (node, mut total) = (&self.0.node, lock(&self.0.node.weight));
         total.replace(before, after);
         node.evictable_bytes.store(total.evictable_bytes, Relaxed);
@@ -430,7 +432,7 @@ impl Memory {
         let grant_bytes = if is_full {
             self.grant_while_full()
         } else {
-            share(free_bytes.saturating_sub(self.0.node.reservations.total_bytes()).min(smaller_limit / GRANTS_ONE_IN))
+            share(free_bytes.saturating_sub(self.held_bytes(Purpose::Grant)).min(smaller_limit / GRANTS_ONE_IN))
         };
         Some(Headroom { room_bytes, slack_bytes, is_evicting, is_full, grant_bytes })
     }
@@ -449,11 +451,11 @@ impl Memory {
         if is_far_above && !planted::is(Bug::FullGrantKept) { 0 } else { GROWTH_WHILE_FULL_BYTES_MAX }
     }
 
-    pub fn reserve(&self, bytes: u64) -> Reservation {
-        self.0.node.reservations.request(bytes)
+    pub(super) fn reserve(&self, bytes: u64) -> Reservation {
+        self.0.node.reservations.request(self.ledger(), bytes)
     }
 
-    pub fn grants(&self, reservation: &Reservation) -> bool {
+    pub(super) fn grants(&self, reservation: &Reservation) -> bool {
         reservation.is_granted(|| self.headroom().map_or(u64::MAX, |it| self.free_bytes(it.room_bytes)))
     }
 
@@ -473,8 +475,33 @@ impl Memory {
         &self.0.node.frozen_copies
     }
 
-    pub fn intake(&self) -> &Intake {
-        &self.0.node.intake
+    pub(super) fn ledger(&self) -> &Ledger {
+        self.0.node.permits.ledger()
+    }
+
+    pub fn held_bytes(&self, purpose: Purpose) -> u64 {
+        self.ledger().held_bytes(purpose)
+    }
+
+    /// Whether the node is short right now. Its offer reports that only from the next tick.
+    pub fn is_short(&self) -> bool {
+        self.ledger().is_above(Mark::Short)
+    }
+
+    /// Has the gauge show that no memory is free, although the node is not short yet.
+    #[cfg(test)]
+    pub fn use_up(&self) {
+        self.ledger().record(self.plan().expect("it has a container").tight_bytes(), Default::default());
+    }
+
+    pub(super) fn replay_turns(&self) -> &TurnQueue {
+        &self.0.node.replay_turns
+    }
+
+    /// How far the data is below the most that leaders would admit. `None` without a limit.
+    pub fn admissible_bytes(&self) -> Option<u64> {
+        let limit = self.limit_bytes();
+        (limit > 0).then(|| (limit + limit / BUSY_OVERSHOOT_ONE_IN).saturating_sub(self.used_bytes()))
     }
 
     /// What cannot be evicted.
@@ -494,9 +521,8 @@ impl Memory {
 
     /// By how much one build may grow an index. All replicas may build at once, and no build makes the node short.
     pub fn index_room_bytes(&self) -> u64 {
-        let free = |plan: MemoryPlan| plan.reclaiming_bytes().saturating_sub(self.permits().gauge().used_bytes());
-        let room_bytes = self.index_room_below_limit().min(self.plan().map_or(u64::MAX, free));
-        room_bytes / self.0.node.replicas.load(Relaxed).max(1)
+        let free_bytes = self.ledger().free_bytes(Purpose::Index, Mark::Reclaiming).max(0).cast_unsigned();
+        self.index_room_below_limit().min(free_bytes) / self.0.node.replicas.load(Relaxed).max(1)
     }
 
     /// Keys are evicted for indexes until those hold half of the limit.
@@ -529,7 +555,7 @@ impl Memory {
     }
 
     /// Adds this engine's changes to the node's totals.
-    pub(in crate::node) fn publish(&self) {
+    pub fn publish(&self) {
         let OfEngine { node, data_change, in_flight_change, .. } = &*self.0;
         for (change, total) in [(data_change, &node.data_bytes), (in_flight_change, &node.in_flight_bytes)] {
             if change.get() != 0 {
@@ -550,7 +576,7 @@ impl Memory {
 /// A guard that counts a proposed but unapplied entry as used memory.
 #[derive(Debug)]
 pub struct InFlight {
-    memory: Memory,
+    memory: NodeMemory,
     bytes: u64,
 }
 
@@ -560,71 +586,16 @@ impl Drop for InFlight {
     }
 }
 
-/// What the new keys of a long `MSET` take beyond its length. Its parts are applied one by one, so no grant can roll it back.
-#[inline]
-pub fn key_overhead_bytes(memory: &Memory, kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> usize {
-    /// The keys of a shorter request fit into the smallest slack.
-    const LONG_BYTES: usize = 16 << 10;
-    const KEY_BYTES: usize = 56;
-    if body.len() < LONG_BYTES || memory.limit_bytes() == 0 || matches!(kind, WriteKind::Transaction(_)) {
-        return 0;
-    }
-    let mut keys = 0;
-    kind.body(body).any_command(spans, |args| {
-        let spec = resolve(args).ok().filter(|it| matches!(it.route, Route::Split(_)) && it.flags.has(Flag::DenyOom));
-        keys += spec.map_or(0, |spec| spec.key_positions(args).count());
-        spec.is_none()
-    });
-    keys * KEY_BYTES
-}
-
-/// Whether a write adds data, and so is rejected while memory is full. `spans` is a scratch buffer.
-pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> bool {
-    let adds = |args: Args<'_>| resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom));
-    match kind.body(body) {
-        // All parts are the same command, so the first one decides.
-        RequestBody::Split(mut rest) => {
-            next_part(&mut rest, spans).is_some_and(|part| adds(Args::new(part.request, spans)))
-        }
-        body => body.any_command(spans, adds),
-    }
-}
-
-/// Whether a request has a write command that is not known to free memory. Scripts are left to the grant.
-pub fn may_take_memory(body: RequestBody<'_>, spans: &mut Vec<Span>) -> bool {
-    let may_take = |spec: &CommandSpec| spec.flags.has(Flag::Write) && !spec.frees && spec.route != Route::Script;
-    body.any_command(spans, |args| resolve(args).is_ok_and(may_take)) && !planted::is(Bug::CriticalIgnored)
-}
-
-/// Encodes the parts of a `Reject` entry for a write with a write ID, each with the slot that caches its reply. `slot` is the slot of the
-/// write's first key.
-pub fn rejected_parts(
-    kind: &WriteKind,
-    slot: Option<Slot>,
-    selection: Selection,
-    body: &[u8],
-    spans: &mut Vec<Span>,
-) -> Vec<u8> {
-    let mut parts = Vec::new();
-    if let RequestBody::Split(mut rest) = kind.body(body) {
-        while let Some(part) = next_part(&mut rest, spans) {
-            let slot = record_slot(Args::new(part.request, spans), selection);
-            slot.into_iter().for_each(|slot| put_rejected(&mut parts, part.ordinal, slot));
-        }
-    } else {
-        slot.into_iter().for_each(|slot| put_rejected(&mut parts, 0, slot));
-    }
-    parts
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::memory::request_adds;
+    use crate::protocol::internal::request_kind::WriteKind;
     use crate::protocol::internal::transaction;
 
     #[test]
     fn data_and_what_is_on_its_way_to_become_data_count_until_they_are_gone() {
-        let memory = Memory::new(100);
+        let memory = NodeMemory::new(100);
         memory.account(0, 60);
         assert!(!memory.is_full());
         let (one, other) = (memory.carry(30), memory.carry(11));
@@ -639,7 +610,7 @@ mod tests {
 
     #[test]
     fn writers_wait_when_they_outrun_eviction_but_not_for_a_lowered_limit_or_a_stalled_shard() {
-        let (memory, far) = (Memory::new(0), 10 * OVERSHOOT_BYTES_MAX);
+        let (memory, far) = (NodeMemory::new(0), 10 * OVERSHOOT_BYTES_MAX);
         let mut record = MemoryRecord::default();
         (record.config.limit_bytes, record.config.policy) = (100, EvictionPolicy::AllkeysLru);
         memory.account(0, far);
@@ -656,7 +627,7 @@ mod tests {
 
     #[test]
     fn c7_engines_cannot_each_admit_the_last_free_megabyte() {
-        let node = Memory::new(1 << 20);
+        let node = NodeMemory::new(1 << 20);
         let mut admitted = Vec::new();
         for engine in (0..16).map(|_| node.for_engine()) {
             while !engine.is_full() {
@@ -668,7 +639,7 @@ mod tests {
 
     #[test]
     fn an_engine_with_an_older_catalog_does_not_undo_a_setting() {
-        let (memory, mut newer) = (Memory::new(0), MemoryRecord::default());
+        let (memory, mut newer) = (NodeMemory::new(0), MemoryRecord::default());
         newer.config.limit_bytes = 100;
         assert!(memory.configure(newer, Revision(2)));
         assert!(!memory.for_engine().configure(MemoryRecord::default(), Revision(1)));
@@ -677,7 +648,7 @@ mod tests {
 
     #[test]
     fn a_cache_on_a_plain_machine_gets_a_limit() {
-        let memory = Memory::new(0);
+        let memory = NodeMemory::new(0);
         memory.share_machine(1600 << 20);
         let mut cache = MemoryRecord::default();
         cache.config.policy = EvictionPolicy::AllkeysLru;
@@ -693,7 +664,7 @@ mod tests {
         let text = "version = 1\n[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
         let file = crate::topology::ShardsConfig::parse(text, "f").unwrap();
         let mut catalog = Catalog::found(crate::topology::ClusterId(1), 0, &file, &Default::default());
-        let memory = Memory::new(0);
+        let memory = NodeMemory::new(0);
         memory.divide_machine(900 << 20, 300 << 20);
         for (level, mib) in [(Level::OLDEST, 900), (Level::NEWEST, 300)] {
             catalog.level = level;
@@ -704,10 +675,10 @@ mod tests {
 
     #[test]
     fn an_index_grows_only_into_free_memory_even_without_a_limit() {
-        let memory = Memory::new(0);
+        let memory = NodeMemory::new(0);
         memory.share_machine(1000 << 20);
         let rooms = [700, 900].map(|used_mib| {
-            memory.permits().gauge().record(used_mib << 20, Default::default());
+            memory.ledger().record(used_mib << 20, Default::default());
             memory.index_room_bytes() >> 20
         });
         assert_eq!(rooms, [105, 0]);
@@ -719,7 +690,7 @@ mod tests {
                     [memory]\nlimit = '1mb'\npolicy = 'allkeys-lru'\n";
         let file = crate::topology::ShardsConfig::parse(text, "f").unwrap();
         let mut catalog = Catalog::found(crate::topology::ClusterId(1), 0, &file, &Default::default());
-        let memory = Memory::new(0);
+        let memory = NodeMemory::new(0);
         memory.account(0, 2 << 20);
         for (level, evicts) in [(Level(7), false), (Level::OLDEST, true)] {
             catalog.apply(&crate::topology::CatalogCommand::Raise { level, version: 1 });
@@ -731,7 +702,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_it_is_never_full() {
-        let memory = Memory::new(0);
+        let memory = NodeMemory::new(0);
         memory.account(0, u64::MAX / 2);
         assert!(!memory.is_full());
         memory.limit(1);
@@ -762,7 +733,7 @@ mod tests {
 
     #[test]
     fn m8_the_grant_is_a_share_of_what_is_free_and_ends_far_above_the_limit() {
-        let memory = Memory::new(400 << 20);
+        let memory = NodeMemory::new(400 << 20);
         let _tenants = [(); 4].map(|()| memory.add_tenant());
         let _reservation = memory.reserve(100 << 20);
         for (used_mib, grant_bytes) in [(100, 25 << 19), (280, 5 << 20), (350, 64 << 10), (500, 64 << 10), (501, 0)] {

@@ -17,18 +17,17 @@
 //! - Entries from other nodes' leaders, which take no permit. Only offers limit them.
 //! - What a removal copies from a frozen copy of a shard with `disk`, and what a removal by range copies from a
 //!   snapshot or fork.
-//! - The kernel's memory, which grows between readings, and other processes in the same cgroup or on the same machine.
+//! - The memory of the kernel and of other processes, which grows between readings.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::net::gauge::Gauge;
 use crate::net::{Moment, lock};
+use crate::node::memory::ledger::{Hold, Ledger, Mark, Purpose};
 use crate::planted::{self, Bug};
-use crate::protocol::reports::memory::MemoryPlan;
 
 /// How often a request is in a node's memory at once: as it arrives, in a queue, in the log, and in what it stores or returns.
 pub const COPIES: u64 = 4;
@@ -53,6 +52,19 @@ pub enum Lane {
     Passing,
 }
 
+impl Lane {
+    const ALL: [Self; 4] = [Self::Requests, Self::Fetches, Self::Prepares, Self::Passing];
+
+    const fn purpose(self) -> Purpose {
+        match self {
+            Self::Requests => Purpose::Request,
+            Self::Fetches => Purpose::Fetch,
+            Self::Prepares => Purpose::Prepare,
+            Self::Passing => Purpose::Passing,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
     pub lane: Lane,
@@ -67,16 +79,12 @@ pub struct Permits(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    gauge: Gauge,
-    /// Both are zero without a plan.
-    tight_bytes: AtomicU64,
-    unit_bytes: AtomicU64,
-    lanes: [LaneState; 4],
+    ledger: Ledger,
+    lanes: [LaneState; Lane::ALL.len()],
 }
 
 #[derive(Debug, Default)]
 struct LaneState {
-    held_bytes: AtomicU64,
     /// Whether `claimants` has any, for reading without the lock.
     is_contended: AtomicBool,
     /// The oldest first.
@@ -92,13 +100,7 @@ struct Claimant {
 
 /// Counts memory as taken until it is dropped. The default counts nothing.
 #[derive(Default)]
-pub struct Permit(std::cell::Cell<Option<Held>>);
-
-struct Held {
-    shared: Arc<Shared>,
-    lane: Lane,
-    bytes: u64,
-}
+pub struct Permit(std::cell::Cell<Option<Hold>>);
 
 impl Permit {
     /// Moves the permit to whatever keeps its request.
@@ -115,39 +117,22 @@ impl std::fmt::Debug for Permit {
     }
 }
 
-impl Drop for Held {
-    fn drop(&mut self) {
-        let before = self.shared.lanes[self.lane as usize].held_bytes.fetch_sub(self.bytes, Relaxed);
-        debug_assert!(before >= self.bytes, "only granted bytes are returned");
-    }
-}
-
 impl Permits {
-    pub fn follow(&self, plan: Option<MemoryPlan>) {
-        self.0.tight_bytes.store(plan.map_or(0, MemoryPlan::tight_bytes), Relaxed);
-        self.0.unit_bytes.store(plan.map_or(0, MemoryPlan::unit_bytes), Relaxed);
-    }
-
-    pub fn gauge(&self) -> &Gauge {
-        &self.0.gauge
-    }
-
-    /// Whether the node is short right now. Its offer reports that only from the next tick.
-    pub fn is_short(&self) -> bool {
-        self.0.unit_bytes.load(Relaxed) > 0 && self.0.gauge.used_bytes() > self.0.tight_bytes.load(Relaxed)
+    pub(in crate::node::memory) fn ledger(&self) -> &Ledger {
+        &self.0.ledger
     }
 
     pub fn held_bytes(&self) -> u64 {
-        self.0.lanes.iter().map(|lane| lane.held_bytes.load(Relaxed)).sum()
+        Lane::ALL.iter().map(|lane| self.ledger().held_bytes(lane.purpose())).sum()
     }
 
     /// Whether a lane would be nearly empty without so many bytes of its permits.
     pub fn is_nearly_empty_without(&self, lane: Lane, bytes: u64) -> bool {
-        self.0.lanes[lane as usize].held_bytes.load(Relaxed).saturating_sub(bytes) <= self.nearly_empty_bytes()
+        self.ledger().held_bytes(lane.purpose()).saturating_sub(bytes) <= self.nearly_empty_bytes()
     }
 
     fn nearly_empty_bytes(&self) -> u64 {
-        self.0.unit_bytes.load(Relaxed) / NEARLY_EMPTY_ONE_IN
+        self.ledger().unit_bytes() / NEARLY_EMPTY_ONE_IN
     }
 
     /// Whether any claim is waiting in this lane.
@@ -191,7 +176,7 @@ impl Permits {
     }
 
     fn admits_all(&self) -> bool {
-        self.0.unit_bytes.load(Relaxed) == 0 || planted::is(Bug::PermitsIgnored)
+        self.ledger().unit_bytes() == 0 || planted::is(Bug::PermitsIgnored)
     }
 
     /// Grants a permit whatever is free, to what cannot wait.
@@ -221,17 +206,11 @@ impl Permits {
 
     /// What the permits of a lane may total. The floor lets a short node serve reads and removals.
     fn room_bytes(&self, lane: Lane) -> u64 {
-        // The passing lane does not count, or its claims could take what is reserved for the oldest.
-        let others = [Lane::Requests, Lane::Fetches, Lane::Prepares].into_iter().filter(|other| *other != lane);
-        let others_bytes: u64 = others.map(|other| self.0.lanes[other as usize].held_bytes.load(Relaxed)).sum();
-        let taken_bytes = self.0.gauge.used_bytes() + others_bytes;
-        self.0.tight_bytes.load(Relaxed).saturating_sub(taken_bytes).max(self.0.unit_bytes.load(Relaxed))
+        self.ledger().room_bytes(lane.purpose(), Mark::Short).max(0).cast_unsigned().max(self.ledger().unit_bytes())
     }
 
     fn take_if(&self, lane: Lane, bytes: u64, allows: impl Fn(u64) -> bool) -> Option<Permit> {
-        let held_bytes = &self.0.lanes[lane as usize].held_bytes;
-        held_bytes.try_update(Relaxed, Relaxed, |held| allows(held).then_some(held + bytes)).ok()?;
-        Some(Permit(Some(Held { shared: Arc::clone(&self.0), lane, bytes }).into()))
+        Some(Permit(Some(self.ledger().hold_if(lane.purpose(), bytes, allows).ok()?).into()))
     }
 }
 
@@ -248,8 +227,8 @@ pub(super) mod tests {
     pub fn with_free_mib(free_mib: u64) -> Permits {
         let plan = OwnLimits::new(0, Some(CgroupShare::new(256 * MIB, 1))).plan(0).unwrap();
         let permits = Permits::default();
-        permits.follow(Some(plan));
-        permits.gauge().record(plan.tight_bytes() - free_mib * MIB, Anchor::default());
+        permits.ledger().follow(Some(plan));
+        permits.ledger().record(plan.tight_bytes() - free_mib * MIB, Anchor::default());
         permits
     }
 

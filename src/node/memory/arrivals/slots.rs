@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::cache_share::CacheShare;
 use crate::net::{Moment, lock};
-use crate::node::limits::intake::CacheShare;
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::ledger::{Hold, Mark, Purpose};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::migration::{FREE_COPY_BYTES, ReserveKind, RoomAnswer, filled_bytes_max};
 use crate::topology::ShardId;
@@ -60,7 +61,7 @@ struct State {
 struct Promise {
     bytes: u64,
     /// The part of that which has not arrived, so that the gauge does not show it.
-    awaited_bytes: u64,
+    awaited: Option<Hold>,
     until: Moment,
     refused_since: Option<Moment>,
     evicts: bool,
@@ -71,7 +72,7 @@ struct Promise {
 
 impl Promise {
     /// Takes another step, unless the gauge may not show the last one yet. Each evicted byte of the batch counts twice.
-    fn make_room(&mut self, missing_bytes: u64, memory: &Memory, now: Moment) {
+    fn make_room(&mut self, missing_bytes: u64, memory: &NodeMemory, now: Moment) {
         let is_due = self.stepped_at.or(self.refused_since).is_some_and(|at| now.since(at) >= EVICT_AFTER);
         if is_due && memory.limit_bytes() > 0 {
             let unused_bytes = memory.limit_bytes().saturating_sub(memory.used_bytes());
@@ -97,12 +98,8 @@ impl MoveRoom {
         lock(&self.0).promises.iter().any(|((_, to), promise)| *to == shard && promise.evicts)
     }
 
-    pub fn awaited_bytes(&self, now: Moment) -> u64 {
-        lock(&self.0).promises.values().filter(|it| now < it.until).map(|it| it.awaited_bytes).sum()
-    }
-
     /// Replaces the promise to a source.
-    pub fn reserve(&self, request: RoomRequest, memory: &Memory, now: Moment) -> RoomAnswer {
+    pub fn reserve(&self, request: RoomRequest, memory: &NodeMemory, now: Moment) -> RoomAnswer {
         let RoomRequest { from, to, held_bytes, more_bytes, is_local, kind, arrived_bytes } = request;
         let limit_bytes = if memory.is_cache() { 0 } else { memory.limit_bytes() };
         // The keys of a tiered shard go to disk.
@@ -116,7 +113,7 @@ impl MoveRoom {
         // Such copies are part of the used memory already.
         let is_counted = promises.iter().any(|(pair, promise)| pair.1 == to && promise.evicts);
         let held_bytes = held_bytes.saturating_sub(if is_counted { arrived_bytes } else { 0 });
-        let mut promise = promises.remove(&(from, to)).unwrap_or_default();
+        let mut promise = Promise { awaited: None, ..promises.remove(&(from, to)).unwrap_or_default() };
         if planted::is(Bug::MoveRoomPerShard) {
             promises.clear();
         }
@@ -146,13 +143,13 @@ impl MoveRoom {
             || is_local && is_renewal
             || is_small_copy;
         let awaited_bytes = unarrived_bytes.saturating_add(more_bytes);
-        let missing_bytes = plan.map_or(0, |plan| {
-            let promised_bytes = promises.values().map(|it| it.awaited_bytes).fold(awaited_bytes, u64::saturating_add);
-            let used_bytes = memory.permits().gauge().used_bytes() + memory.intake().promised_bytes();
-            let mark_bytes = if is_small_copy { plan.critical_bytes() } else { plan.tight_bytes() };
+        let missing_bytes = plan.map_or(0, |_| {
+            let mark = if is_small_copy { Mark::Critical } else { Mark::Short };
+            let promised_bytes = memory.held_bytes(Purpose::Slots).saturating_add(awaited_bytes);
             // Evicted keys count as room only while the memory that they free really shows. The batch keeps its own keys alive.
             let freed_bytes = evictable_bytes.saturating_sub(if is_local { wanted_bytes } else { 0 });
-            (used_bytes + promised_bytes.saturating_sub(freed_bytes)).saturating_sub(mark_bytes)
+            let room_bytes = memory.ledger().room_bytes(Purpose::Slots, mark);
+            promised_bytes.saturating_sub(freed_bytes).saturating_sub_signed(room_bytes)
         });
         let fits = fits_limit && (missing_bytes == 0 || awaited_bytes == 0);
         if !is_renewal {
@@ -164,7 +161,8 @@ impl MoveRoom {
         }
         promise.evicts &= fits || was_evicting;
         promise.bytes = if fits { wanted_bytes } else { held_bytes };
-        promise.awaited_bytes = if fits { awaited_bytes } else { unarrived_bytes };
+        let awaited_bytes = if fits { awaited_bytes } else { unarrived_bytes };
+        promise.awaited = plan.map(|_| memory.ledger().hold(Purpose::Slots, awaited_bytes));
         promise.until = now + PROMISE_LASTS;
         promises.insert((from, to), promise);
         if fits { RoomAnswer::Reserved } else { RoomAnswer::NoRoom }
@@ -177,7 +175,7 @@ mod tests {
 
     #[test]
     fn moves_share_the_free_memory_and_a_full_node_still_copies_small_batches_locally() {
-        let memory = Memory::new(64 << 20);
+        let memory = NodeMemory::new(64 << 20);
         memory.account(0, 43 << 20);
         let room = MoveRoom::default();
         let fits = |from, [held, more]: [u64; 2], is_local, second| {
@@ -204,11 +202,11 @@ mod tests {
 
     #[test]
     fn m26_a_node_without_a_limit_takes_only_slots_that_fit_its_memory() {
-        let memory = Memory::default();
+        let memory = NodeMemory::default();
         memory.share_machine(1000 << 20);
         let room = MoveRoom::default();
         let fits = |from, [held, arrived, more]: [u64; 3], used_mib: u64| {
-            memory.permits().gauge().record(used_mib << 20, crate::net::gauge::Anchor::default());
+            memory.ledger().record(used_mib << 20, crate::net::gauge::Anchor::default());
             let [held_bytes, arrived_bytes, more_bytes] = [held, arrived, more].map(|mib| mib << 20);
             let request = RoomRequest {
                 from: ShardId(from),
@@ -230,10 +228,10 @@ mod tests {
 
     #[test]
     fn only_an_edit_evicts_and_only_if_no_room_is_being_freed() {
-        use crate::node::limits::weight::Weight;
+        use crate::node::memory::Weight;
         use crate::topology::config::{EvictionPolicy, MemoryConfig};
         use crate::topology::{MemoryRecord, Revision};
-        let memory = Memory::default();
+        let memory = NodeMemory::default();
         let config = MemoryConfig { limit_bytes: 6400, policy: EvictionPolicy::VolatileLru, ..MemoryConfig::default() };
         memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
         memory.account(0, 6400);
@@ -263,11 +261,11 @@ mod tests {
 
     #[test]
     fn m26_a_forced_move_and_that_of_a_cache_ignore_the_limit_but_not_the_memory() {
-        use crate::node::limits::weight::Weight;
+        use crate::node::memory::Weight;
         use crate::topology::config::{EvictionPolicy, MemoryConfig};
         use crate::topology::{MemoryRecord, Revision};
         let largest_mib = |policy, is_forced, is_local| {
-            let memory = Memory::default();
+            let memory = NodeMemory::default();
             memory.share_machine(1000 << 20);
             let config = MemoryConfig { limit_bytes: 600 << 20, policy, ..MemoryConfig::default() };
             memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
@@ -275,7 +273,7 @@ mod tests {
             let weight = Weight { data_bytes: 600 << 20, evictable_bytes: 600 << 20, ..Weight::default() };
             memory.reweigh(&Weight::default(), &weight);
             let used_bytes = memory.plan().unwrap().tight_bytes() - (100 << 20);
-            memory.permits().gauge().record(used_bytes, crate::net::gauge::Anchor::default());
+            memory.ledger().record(used_bytes, crate::net::gauge::Anchor::default());
             (1..100).map(|step| 10 * step).rfind(|mib| {
                 let request = RoomRequest {
                     from: ShardId(1),
@@ -299,7 +297,7 @@ mod tests {
     fn a_cache_evicts_for_a_local_copy_only_until_that_fits_its_free_memory() {
         use crate::topology::config::{EvictionPolicy, MemoryConfig};
         use crate::topology::{MemoryRecord, Revision};
-        let (memory, room) = (Memory::default(), MoveRoom::default());
+        let (memory, room) = (NodeMemory::default(), MoveRoom::default());
         memory.share_machine(1000 << 20);
         let config = MemoryConfig { limit_bytes: 600 << 20, policy: EvictionPolicy::AllkeysLru, ..Default::default() };
         memory.configure(MemoryRecord { config, ..MemoryRecord::default() }, Revision(1));
@@ -308,7 +306,7 @@ mod tests {
         let granted_at = (0..20).find(|second| {
             let more_bytes = memory.limit_bytes();
             memory.account(memory.used_bytes(), more_bytes);
-            memory.permits().gauge().record(more_bytes + (50 << 20), crate::net::gauge::Anchor::default());
+            memory.ledger().record(more_bytes + (50 << 20), crate::net::gauge::Anchor::default());
             let (from, to, kind) = (ShardId(1), ShardId(2), ReserveKind::Evicting);
             let request = RoomRequest { from, to, held_bytes: 0, more_bytes, is_local: true, kind, arrived_bytes: 0 };
             room.reserve(request, &memory, at(*second)) == RoomAnswer::Reserved

@@ -3,11 +3,10 @@
 //! Invariant (M7): a reservation is granted only if it is the oldest, or fits the free memory together with all older ones.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use crate::net::lock;
+use crate::node::memory::ledger::{Hold, Ledger, Purpose};
 use crate::planted::{self, Bug};
 
 /// At most one for each shard that the node leads.
@@ -15,7 +14,6 @@ use crate::planted::{self, Bug};
 pub struct Reservations {
     /// Their sizes, in the order of their arrival.
     queue: Mutex<BTreeMap<u64, u64>>,
-    total_bytes: AtomicU64,
 }
 
 /// A place in the queue, until it is dropped.
@@ -24,19 +22,15 @@ pub struct Reservation {
     all: Arc<Reservations>,
     number: u64,
     bytes: u64,
+    _hold: Hold,
 }
 
 impl Reservations {
-    pub fn request(self: &Arc<Self>, bytes: u64) -> Reservation {
+    pub fn request(self: &Arc<Self>, ledger: &Ledger, bytes: u64) -> Reservation {
         let mut queue = lock(&self.queue);
         let number = queue.last_key_value().map_or(0, |(last, _)| last + 1);
         queue.insert(number, bytes);
-        self.total_bytes.fetch_add(bytes, Relaxed);
-        Reservation { all: Arc::clone(self), number, bytes }
-    }
-
-    pub fn total_bytes(&self) -> u64 {
-        self.total_bytes.load(Relaxed)
+        Reservation { all: Arc::clone(self), number, bytes, _hold: ledger.hold(Purpose::Grant, bytes) }
     }
 }
 
@@ -56,7 +50,6 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         let removed = lock(&self.all.queue).remove(&self.number);
         debug_assert_eq!(removed, Some(self.bytes));
-        self.all.total_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -66,12 +59,12 @@ mod tests {
 
     #[test]
     fn m7_only_the_oldest_reservation_may_exceed_the_free_memory() {
-        let all = Arc::new(Reservations::default());
-        let [first, second, third] = [500, 60, 40].map(|bytes| all.request(bytes));
+        let (all, ledger) = (Arc::new(Reservations::default()), Ledger::default());
+        let [first, second, third] = [500, 60, 40].map(|bytes| all.request(&ledger, bytes));
         assert_eq!([&first, &second, &third].map(|it| it.is_granted(|| 100)), [true, false, false]);
         drop(first);
-        let fourth = all.request(1);
+        let fourth = all.request(&ledger, 1);
         assert_eq!([&second, &third, &fourth].map(|it| it.is_granted(|| 100)), [true, true, false]);
-        assert_eq!(all.total_bytes(), 101);
+        assert_eq!(ledger.held_bytes(Purpose::Grant), 101);
     }
 }

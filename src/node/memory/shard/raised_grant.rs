@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use crate::net::Moment;
-use crate::node::limits::memory::Memory;
-use crate::node::limits::reservations::Reservation;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::queues::reservations::Reservation;
 use crate::topology::LogIndex;
 
 /// How long the grant stays raised for a retry that may never come.
@@ -35,7 +35,7 @@ enum Stage {
 
 impl RaisedGrant {
     /// A retry may add a little more than its first run.
-    pub fn request(memory: &Memory, wanted_bytes: u64, now: Moment) -> Self {
+    pub fn request(memory: &NodeMemory, wanted_bytes: u64, now: Moment) -> Self {
         Self {
             reservation: memory.reserve(wanted_bytes + wanted_bytes / 4),
             stage: Stage::Queued { until: now + QUEUED_TIME_MAX },
@@ -57,7 +57,7 @@ impl RaisedGrant {
     }
 
     /// Returns whether the reservation is still needed. `last` is the end of the log, or `None` if proposals are waiting to be appended.
-    pub fn advance(&mut self, memory: &Memory, applied: LogIndex, last: Option<LogIndex>, now: Moment) -> bool {
+    pub fn advance(&mut self, memory: &NodeMemory, applied: LogIndex, last: Option<LogIndex>, now: Moment) -> bool {
         match (self.stage, last) {
             (Stage::Queued { .. }, _) if memory.grants(&self.reservation) => {
                 self.stage = Stage::Open { until: now + OPEN_TIME }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn an_unused_reservation_ends_when_the_writes_under_it_are_applied() {
-        let memory = Memory::new(1000);
+        let memory = NodeMemory::new(1000);
         let [mut first, mut second] = [(); 2].map(|()| RaisedGrant::request(&memory, 800, Moment::default()));
         let advance = |grant: &mut RaisedGrant, applied, elapsed| {
             let is_needed = grant.advance(&memory, LogIndex(applied), Some(LogIndex(9)), Moment::default() + elapsed);

@@ -120,11 +120,11 @@ impl MemoryGauge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::limits::memory::Memory;
+    use crate::node::memory::NodeMemory;
 
     #[test]
     fn a_full_machine_makes_a_node_short_unless_the_node_is_small() {
-        let memory = Memory::default();
+        let memory = NodeMemory::default();
         memory.share_machine(4000 << 20);
         let plan = memory.plan().unwrap();
         for (own_mib, available_mib, is_short) in [(900, 599, true), (900, 601, false), (50, 51, false), (50, 49, true)]

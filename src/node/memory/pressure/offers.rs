@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use crate::keyspace::Ceiling;
 use crate::net::Moment;
-use crate::node::limits::lowered_limit::{CacheMemory, LoweredLimit};
-use crate::node::limits::memory::Memory;
-use crate::node::limits::process::MemoryReading;
-use crate::node::limits::reclaiming::Reclaiming;
-use crate::node::workers::Outlet;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::data::lowered_limit::{CacheMemory, LoweredLimit};
+use crate::node::memory::process::MemoryReading;
+use crate::node::memory::reclaiming::Reclaiming;
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::reports::memory::{MemoryPlan, WorkingMemory};
@@ -67,27 +66,27 @@ impl Offers {
         })
     }
 
-    pub(super) fn of_peers(&self) -> Arc<BTreeMap<NodeName, Offer>> {
+    pub fn of_peers(&self) -> Arc<BTreeMap<NodeName, Offer>> {
         Arc::clone(&self.of_peers)
     }
 
-    pub(super) fn measure(&mut self, reading: MemoryReading, memory: &Memory) {
+    pub fn measure(&mut self, reading: MemoryReading, memory: &NodeMemory) {
         self.reading = reading;
         // Running requests have a share of their own. What they have borrowed beyond it is not free for data.
         let running_bytes =
             memory.plan().map_or(0, |plan| memory.fork_pool().held_bytes().min(plan.reserved_work_bytes()));
         let used_bytes = reading.resident_bytes.saturating_sub(running_bytes) + reading.crowded_bytes;
-        memory.permits().gauge().record(used_bytes, reading.anchor);
+        memory.ledger().record(used_bytes, reading.anchor);
     }
 
     /// Updates the offer of a node with so much data in memory. Returns whether its peers must be told.
-    pub(super) fn judge(&mut self, memory: &Memory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
+    pub fn judge(&mut self, memory: &NodeMemory, data_bytes: u64, replicas: usize, now: Moment) -> bool {
         self.forget_silent_shortages(now);
         let reply_share = |bytes: u64| {
             (bytes / replicas.max(1) as u64).clamp(Offer::REPLY_BYTES_MIN, Ceiling::OFFERED_REPLY_BYTES_MAX)
         };
         let plan = memory.plan();
-        let resident_bytes = memory.permits().gauge().used_bytes();
+        let resident_bytes = memory.ledger().used_bytes();
         self.reclaiming.tick(plan, resident_bytes);
         let copies = memory.frozen_copies();
         copies.set_spills_wanted(self.reclaiming.is_exhausted());
@@ -138,11 +137,11 @@ impl Offers {
     }
 
     /// Lowers the limit of a cache that stays short, and restores it.
-    fn follow_shortage(&mut self, memory: &Memory, data_bytes: u64, now: Moment) {
+    fn follow_shortage(&mut self, memory: &NodeMemory, data_bytes: u64, now: Moment) {
         let limit_bytes = memory.resident_limit_bytes();
         let applies = memory.evicts() && !memory.has_disk() && limit_bytes > 0;
         let plan = if applies { memory.plan() } else { None };
-        let used_bytes = memory.permits().gauge().used_bytes();
+        let used_bytes = memory.ledger().used_bytes();
         let is_transient = self.has_lasting_copy(now) || memory.awaits_snapshot();
         let before = self.lowered_limit.bytes();
         let cache = plan.map(|plan| CacheMemory { plan, limit_bytes, data_bytes, used_bytes, is_transient });
@@ -198,7 +197,7 @@ impl Offers {
     }
 
     /// Handles another node's offer. It may arrive before this node knows that they share a shard.
-    pub(super) fn receive(&mut self, mut payload: &[u8], now: Moment) {
+    pub fn receive(&mut self, mut payload: &[u8], now: Moment) {
         let Some(offer) = Offer::take(&mut payload) else { return };
         let Ok(node) = std::str::from_utf8(payload).map(NodeName::new) else { return };
         if offer.pressure > Pressure::None {
@@ -207,13 +206,11 @@ impl Offers {
         Arc::make_mut(&mut self.of_peers).insert(node, offer);
     }
 
-    /// Sends the offer of this node, which is called `own`.
-    pub(super) fn send(&self, own: &NodeName, link: &Outlet) {
-        link.send(|out| {
-            put_message(out, Kind::Offer, |out| {
-                self.own.put(out);
-                out.extend_from_slice(own.as_str().as_bytes());
-            });
+    /// Appends the frame with the offer of this node, which is called `own`.
+    pub fn put(&self, own: &NodeName, out: &mut Vec<u8>) {
+        put_message(out, Kind::Offer, |out| {
+            self.own.put(out);
+            out.extend_from_slice(own.as_str().as_bytes());
         });
     }
 }

@@ -3,19 +3,51 @@
 //! A snapshot that does not fit waits. In a cache, it also gets a share of the node's limit: the node's other replicas evict down to the
 //! rest, and the leader down to that share.
 //!
+//! Invariant (M26): a snapshot is accepted only if it fits the memory that is really free. Its promise lasts in full until it has arrived,
+//! although the gauge sees its first part before that. This can only delay another transfer.
+//!
 //! Invariant: a transfer that ran out of memory is not repeated until more is free than it had, or a growing pause has passed.
 
 use std::time::Duration;
 
+use super::cache_share::CacheShare;
 use crate::net::Moment;
-use crate::node::limits::intake::{CacheShare, IntakePromise};
-use crate::node::limits::memory::Memory;
+use crate::node::memory::NodeMemory;
+use crate::node::memory::ledger::{Hold, Mark, Purpose};
+use crate::planted::{self, Bug};
 
 /// A wait ends if no offer has come for this long.
 const WAIT_LASTS: Duration = Duration::from_secs(5);
 /// The pause after a transfer has run out of memory, which doubles each time.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The used memory that an arriving snapshot must not pass. The default is none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ArrivalMark(Option<Mark>);
+
+impl ArrivalMark {
+    /// A replica that can free its outdated state does so unless the snapshot fits below this.
+    pub const OF_SECOND_COPY: Self = Self(Some(Mark::Reclaiming));
+
+    /// A voter would hold the data anyway, had it not fallen behind. The other replicas of a full shard are short too.
+    pub const fn of_replica(is_voter: bool) -> Self {
+        Self(Some(if is_voter { Mark::Critical } else { Mark::Short }))
+    }
+
+    pub fn is_passed(self, memory: &NodeMemory) -> bool {
+        self.0.is_some_and(|mark| memory.ledger().is_above(mark))
+    }
+
+    /// What all arriving snapshots may total.
+    pub fn room_bytes(self, memory: &NodeMemory) -> i64 {
+        self.0.map_or(i64::MAX, |mark| memory.ledger().room_bytes(Purpose::Snapshot, mark))
+    }
+
+    pub fn has_room_for(self, bytes: u64, memory: &NodeMemory) -> bool {
+        self.room_bytes(memory).saturating_sub_unsigned(bytes) >= memory.held_bytes(Purpose::Snapshot).cast_signed()
+    }
+}
 
 /// What an offered snapshot needs, and what the node has.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +80,7 @@ enum Stage {
     Arriving {
         /// How much more was free than it announced.
         spare_bytes: u64,
-        _promise: IntakePromise,
+        _promise: Hold,
     },
 }
 
@@ -63,10 +95,12 @@ struct Failure {
 
 impl SnapshotRoom {
     /// Reserves the memory for a snapshot, or returns how much is missing.
-    pub fn reserve(&mut self, need: SnapshotNeed, memory: &Memory, now: Moment) -> Result<(), u64> {
+    pub fn reserve(&mut self, need: SnapshotNeed, memory: &NodeMemory, now: Moment) -> Result<(), u64> {
         let failure = self.failure.filter(|it| now.since(it.at) < it.pause);
         let free_bytes = need.free_bytes.saturating_sub_unsigned(failure.map_or(0, |it| it.extra_bytes));
-        match memory.intake().promise(need.bytes, free_bytes) {
+        let missing = |held_bytes: u64| held_bytes.saturating_add(need.bytes).saturating_add_signed(-free_bytes);
+        let fits = |held_bytes| missing(held_bytes) == 0 || planted::is(Bug::ArrivalUnreserved);
+        match memory.ledger().hold_if(Purpose::Snapshot, need.bytes, fits).map_err(missing) {
             Ok(promise) => {
                 let spare_bytes = u64::try_from(need.free_bytes.saturating_sub_unsigned(need.bytes)).unwrap_or(0);
                 self.stage = Stage::Arriving { spare_bytes, _promise: promise };
@@ -133,7 +167,7 @@ mod tests {
 
     #[test]
     fn m26_snapshots_share_the_free_memory() {
-        let memory = Memory::new(1000);
+        let memory = NodeMemory::new(1000);
         let [mut first, mut second] = [(); 2].map(|()| SnapshotRoom::default());
         assert_eq!(first.reserve(need(600, 1000), &memory, at(0)), Ok(()));
         assert_eq!(second.reserve(need(600, 1000), &memory, at(0)), Err(200));
@@ -142,12 +176,12 @@ mod tests {
         assert_eq!(second.reserve(need(0, -5), &memory, at(1)), Err(5), "a short node takes nothing");
         assert_eq!(second.reserve(need(600, 1000), &memory, at(1)), Ok(()));
         second.arrived();
-        assert_eq!(memory.intake().promised_bytes(), 0);
+        assert_eq!(memory.held_bytes(Purpose::Snapshot), 0);
     }
 
     #[test]
     fn a_full_cache_divides_its_limit_until_the_snapshot_has_arrived_or_is_no_longer_offered() {
-        let memory = Memory::new(1000);
+        let memory = NodeMemory::new(1000);
         let mut cache = MemoryRecord::default();
         cache.config.policy = EvictionPolicy::AllkeysLru;
         memory.configure(cache, Revision(1));
@@ -167,9 +201,10 @@ mod tests {
 
     #[test]
     fn a_volatile_cache_makes_room_only_if_enough_of_its_keys_expire() {
-        use crate::node::limits::weight::Weight;
+        use crate::node::memory::Weight;
         for (evictable_bytes, share_bytes) in [(300, Some(400)), (299, None)] {
-            let (memory, mut cache, mut room) = (Memory::new(1000), MemoryRecord::default(), SnapshotRoom::default());
+            let (memory, mut cache, mut room) =
+                (NodeMemory::new(1000), MemoryRecord::default(), SnapshotRoom::default());
             cache.config.policy = EvictionPolicy::VolatileLru;
             memory.configure(cache, Revision(1));
             memory.reweigh(&Weight::default(), &Weight { data_bytes: 900, evictable_bytes, ..Weight::default() });
@@ -179,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_transfer_that_ran_out_of_memory_is_repeated_ever_more_rarely_unless_more_is_free() {
-        let memory = Memory::default();
+        let memory = NodeMemory::default();
         let mut room = SnapshotRoom::default();
         let mut attempts = Vec::new();
         for second in 0..100 {
