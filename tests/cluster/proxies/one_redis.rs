@@ -129,3 +129,16 @@ fn the_messages_of_a_transaction_keep_their_order_and_a_script_counts_any_channe
     assert!(publisher.ask("bgsave").contains("pontoon backup"));
     cluster.end();
 }
+
+#[test]
+fn a_list_that_a_stalled_proxy_fails_leaves_its_connection_open() {
+    let cluster = start("", 2, &[]);
+    let [mut admin, mut worker] = [0, 1].map(|proxy| client(&cluster, proxy));
+    assert_eq!(worker.ask("client setname worker"), "+OK");
+    until_true("the worker is listed", || admin.ask("client list").contains("name=worker "));
+    cluster.proxies[1].signal("STOP");
+    assert!(admin.ask("client list").starts_with("-TIMEOUT"));
+    assert_eq!(admin.ask("ping"), "+PONG");
+    cluster.proxies[1].signal("CONT");
+    cluster.end();
+}

@@ -28,6 +28,11 @@ fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
     }
 }
 
+/// Whether later requests may run although this command has failed. Monitoring tools send these during an outage too.
+fn has_no_effect(spec: &CommandSpec) -> bool {
+    only_reads(spec) || matches!(spec.name, "client|list" | "config|get" | "info") || spec.name.starts_with("pubsub|")
+}
+
 /// Whether nothing has arrived behind a request, although its client has had the time to send it.
 fn is_last_of_pipeline<B: Backend>(router: &Router<B>, request: &Request<B>) -> bool {
     let (client, env) = (&router.core.clients[request.client], &router.core.env);
@@ -105,7 +110,7 @@ impl<B: Backend> Router<B> {
     pub fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
         let outage = Outage::of(error, false)?;
         let command = self.core.clients[id].session.last_command();
-        self.note_failure(id, None, !by_id(command).is_some_and(only_reads));
+        self.note_failure(id, None, !by_id(command).is_some_and(has_no_effect));
         self.as_restarting_server(id, command, outage, false)
     }
 
@@ -133,7 +138,7 @@ impl<B: Backend> Router<B> {
         let outage = Outage::of(error, is_script)?;
         let id = request.client;
         let whole = &self.core.requests[self.core.parent_of(key)];
-        let ends_pipeline = !by_id(whole.command.id()).is_some_and(only_reads) && !is_last_of_pipeline(self, whole);
+        let ends_pipeline = !by_id(whole.command.id()).is_some_and(has_no_effect) && !is_last_of_pipeline(self, whole);
         let shard = only_shard_of(self, request);
         if let Some(batch) = &mut self.core.clients[id].order.batch {
             batch.note_failure(key, error);
