@@ -13,14 +13,14 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 
 use crate::keyspace::{Commit, Keyspace, Loader, ReadError, SnapshotError};
-use crate::net::Entropy;
 use crate::net::cgroup::{available_memory_bytes, machine_memory_bytes, machine_reserve_bytes};
 use crate::net::usage::resident_and_anonymous_bytes;
+use crate::net::{Clock, Entropy, Moment};
 use crate::node::tier::ReplicaStore;
 use crate::protocol::prose::size;
 use crate::storage::store::encrypted::EncryptedStore;
@@ -108,7 +108,8 @@ pub struct Workspace {
     last_number: u64,
     /// What the last spill could not drop, such as queues. It does not count, or every entry could cause another spill.
     kept_bytes: u64,
-    memory_checked_at: Instant,
+    clock: Clock,
+    memory_checked_at: Moment,
 }
 
 impl Workspace {
@@ -121,7 +122,8 @@ impl Workspace {
             created: Vec::new(),
             last_number: 0,
             kept_bytes: 0,
-            memory_checked_at: Instant::now(),
+            clock: Clock::system(),
+            memory_checked_at: Moment::default(),
         }
     }
 
@@ -157,10 +159,11 @@ impl Workspace {
 
     /// Fails before the machine runs out of memory, and a little before a node on it would refuse writes.
     pub fn check_memory(&mut self) -> Result<(), WorkError> {
-        if self.memory_checked_at.elapsed() < MEMORY_CHECK_INTERVAL {
+        let now = self.clock.now();
+        if now.since(self.memory_checked_at) < MEMORY_CHECK_INTERVAL {
             return Ok(());
         }
-        self.memory_checked_at = Instant::now();
+        self.memory_checked_at = now;
         let reserve_bytes = machine_reserve_bytes(machine_memory_bytes(), resident_and_anonymous_bytes().1);
         let left_bytes = available_memory_bytes().filter(|bytes| *bytes < reserve_bytes + reserve_bytes / 4);
         left_bytes.map_or(Ok(()), |bytes| Err(WorkError::NoMemory(bytes)))
