@@ -102,14 +102,20 @@ pub fn outgrown_shares<'a>(
     let begins_to_divide = catalog.level < DIVIDED_MACHINES_FROM && level >= DIVIDED_MACHINES_FROM;
     let Some(file) = catalog.accepted().filter(|_| begins_to_divide) else { return Vec::new() };
     let limit_bytes = catalog.memory.config.limit_bytes;
-    let describe = |report: &NodeReport| {
+    let reports = Vec::from_iter(reports);
+    // A node that has just restarted may not have loaded its replicas yet.
+    let size_of =
+        |shard| reports.iter().flat_map(|it| &it.replicas).filter(|it| it.shard == shard).map(|it| it.bytes).max();
+    let describe = |report: &&NodeReport| {
+        let shards = catalog.replicas_on(&report.node).filter(|_| !catalog.memory.config.has_disk());
+        let data_bytes = report.memory_bytes.max(shards.filter_map(|(shard, _)| size_of(shard.id)).sum());
         let (node, before, nodes) = (&report.node, report.own_limits?, file.nodes_on_host_of(&report.node));
         let share = before.machine?.divided(report.placement.machine_memory_bytes, nodes);
         let after = OwnLimits { machine: Some(share), ..before };
         let is_cache = after.unconfigured_machine(limit_bytes).is_some_and(|it| it.cache_limit == CacheLimit::InForce);
         let room_bytes = if is_cache { share.cache_limit_bytes() } else { after.plan(limit_bytes)?.data_bytes_max() };
-        (after != before && report.memory_bytes > room_bytes).then(|| {
-            let [data, room] = [report.memory_bytes, room_bytes].map(size);
+        (after != before && data_bytes > room_bytes).then(|| {
+            let [data, room] = [data_bytes, room_bytes].map(size);
             let effect = if is_cache { "evict keys" } else { "refuse writes" };
             format!(
                 "node `{node}` has {data} of data, but its share of a machine with {nodes} nodes would hold {room}, so it would \
@@ -117,7 +123,7 @@ pub fn outgrown_shares<'a>(
             )
         })
     };
-    reports.filter_map(describe).collect()
+    reports.iter().filter_map(describe).collect()
 }
 
 /// A shard of which the node may still lack data from before the upgrade.
@@ -191,7 +197,7 @@ mod tests {
         ] {
             let machine = Some(crate::protocol::reports::memory::MachineShare { bytes: 2000 << 20, cache_limit });
             let own_limits = Some(OwnLimits { machine, ..OwnLimits::default() });
-            let mut report = NodeReport { own_limits, memory_bytes: data_mib << 20, ..report(0, 0) };
+            let mut report = NodeReport { own_limits, ..report(data_mib, 0) };
             report.placement.machine_memory_bytes = 2000 << 20;
             let text = outgrown_shares(&catalog, Level::NEWEST, [&report].into_iter()).concat();
             assert!(

@@ -669,6 +669,7 @@ impl Replica {
 
     /// Refuses all pending requests, giving reads this `reason`. Writes that were already proposed may still take effect.
     pub fn abandon(&mut self, reason: RefusalReason, turn: &mut Turn<'_>) {
+        self.snapshots.turn = Default::default();
         self.reset_cross_shard(false, turn);
         self.blocked.refuse_all(context!(self, turn));
         self.migration.refuse_held(context!(self, turn));

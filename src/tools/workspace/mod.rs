@@ -7,20 +7,18 @@
 //! are encrypted with keys that exist only in memory.
 
 mod directory;
+mod memory_watch;
 mod set;
 #[cfg(test)]
 mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use clap::Args;
 
 use crate::keyspace::{Commit, Keyspace, Loader, ReadError, SnapshotError};
-use crate::net::cgroup::{available_memory_bytes, machine_memory_bytes, machine_reserve_bytes};
-use crate::net::usage::resident_and_anonymous_bytes;
-use crate::net::{Clock, Entropy, Moment};
+use crate::net::Entropy;
 use crate::node::tier::ReplicaStore;
 use crate::protocol::prose::size;
 use crate::storage::store::encrypted::EncryptedStore;
@@ -29,6 +27,7 @@ use crate::storage::{StorageError, parallel};
 use crate::topology::flag_values::bytes;
 
 pub use directory::WorkDirectory;
+use memory_watch::MemoryWatch;
 pub use set::SpillingSet;
 
 /// Unlike `/tmp`, this is rarely a file system in memory.
@@ -36,7 +35,6 @@ const DEFAULT_PARENT: &str = "/var/tmp";
 const DEFAULT_MEMORY_BYTES: u64 = 128 << 20;
 /// How much of a snapshot is parsed between two looks at the size of its batch. Small keys take several times as much memory.
 const PARSED_BYTES: usize = 1 << 20;
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The most stores that are written at once.
 const THREADS_MAX: usize = 4;
 /// Well below the usual limits of a shell.
@@ -108,8 +106,7 @@ pub struct Workspace {
     last_number: u64,
     /// What the last spill could not drop, such as queues. It does not count, or every entry could cause another spill.
     kept_bytes: u64,
-    clock: Clock,
-    memory_checked_at: Moment,
+    memory_watch: MemoryWatch,
 }
 
 impl Workspace {
@@ -122,8 +119,7 @@ impl Workspace {
             created: Vec::new(),
             last_number: 0,
             kept_bytes: 0,
-            clock: Clock::system(),
-            memory_checked_at: Moment::default(),
+            memory_watch: MemoryWatch::new(),
         }
     }
 
@@ -159,14 +155,7 @@ impl Workspace {
 
     /// Fails before the machine runs out of memory, and a little before a node on it would refuse writes.
     pub fn check_memory(&mut self) -> Result<(), WorkError> {
-        let now = self.clock.now();
-        if now.since(self.memory_checked_at) < MEMORY_CHECK_INTERVAL {
-            return Ok(());
-        }
-        self.memory_checked_at = now;
-        let reserve_bytes = machine_reserve_bytes(machine_memory_bytes(), resident_and_anonymous_bytes().1);
-        let left_bytes = available_memory_bytes().filter(|bytes| *bytes < reserve_bytes + reserve_bytes / 4);
-        left_bytes.map_or(Ok(()), |bytes| Err(WorkError::NoMemory(bytes)))
+        self.memory_watch.check().map_err(WorkError::NoMemory)
     }
 
     /// Whether it is time to [spill](Self::spill) these keyspaces. Those that are not tiered do not count.

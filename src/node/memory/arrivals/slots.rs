@@ -55,6 +55,8 @@ struct State {
     promises: BTreeMap<(ShardId, ShardId), Promise>,
     /// When slots were last seen leaving for other nodes.
     freeing_at: Moment,
+    /// When a cache last lowered its limit for a copy.
+    stepped_at: Moment,
 }
 
 #[derive(Debug, Default)]
@@ -65,22 +67,19 @@ struct Promise {
     until: Moment,
     refused_since: Option<Moment>,
     evicts: bool,
-    /// The steps by which a cache has lowered its limit for a local copy, and when it took the last one.
+    /// The steps by which a cache has lowered its limit  for a local copy.
     steps: Vec<CacheShare>,
-    stepped_at: Option<Moment>,
 }
 
-impl Promise {
-    /// Takes another step, unless the gauge may not show the last one yet. Each evicted byte of the batch counts twice.
-    fn make_room(&mut self, missing_bytes: u64, memory: &NodeMemory, now: Moment) {
-        let is_due = self.stepped_at.or(self.refused_since).is_some_and(|at| now.since(at) >= EVICT_AFTER);
-        if is_due && memory.limit_bytes() > 0 {
-            let unused_bytes = memory.limit_bytes().saturating_sub(memory.used_bytes());
-            let bytes = unused_bytes + missing_bytes / 2 + memory.limit_bytes() / STEP_ONE_IN;
-            self.steps.push(CacheShare::of(memory, bytes));
-            self.stepped_at = Some(now);
-        }
-    }
+/// Lowers a cache's limit for a local copy. Each evicted byte of the batch counts twice. `None` if eviction would not help, or the last
+/// step is still taking effect.
+fn make_room(missing_bytes: u64, memory: &NodeMemory) -> Option<CacheShare> {
+    let (limit_bytes, used_bytes) = (memory.divisible_bytes(), memory.used_bytes());
+    let step_bytes = limit_bytes / STEP_ONE_IN;
+    let is_transient = memory.frozen_copies().any() || memory.held_bytes(Purpose::Snapshot) > 0;
+    let is_evicting = used_bytes > memory.limit_bytes().saturating_add(step_bytes);
+    let bytes = limit_bytes.saturating_sub(used_bytes) + missing_bytes / 2 + step_bytes;
+    (limit_bytes > 0 && !is_transient && !is_evicting).then(|| CacheShare::of(memory, bytes))
 }
 
 impl MoveRoom {
@@ -107,7 +106,7 @@ impl MoveRoom {
         if limit_bytes == 0 && plan.is_none() {
             return RoomAnswer::NoLimit;
         }
-        let State { promises, freeing_at } = &mut *lock(&self.0);
+        let State { promises, freeing_at, stepped_at } = &mut *lock(&self.0);
         promises.retain(|_, promise| now < promise.until);
         let unarrived_bytes = held_bytes.saturating_sub(arrived_bytes);
         // Such copies are part of the used memory already.
@@ -155,8 +154,10 @@ impl MoveRoom {
         if !is_renewal {
             promise.refused_since = promise.refused_since.or(Some(now)).filter(|_| !fits);
             // The batches in flight free their memory by themselves.
-            if !fits && is_local && total_bytes == more_bytes && memory.is_cache() {
-                promise.make_room(missing_bytes, memory, now);
+            let is_due = promise.refused_since.is_some_and(|since| now.since(since.max(*stepped_at)) >= EVICT_AFTER);
+            if is_due && is_local && total_bytes == more_bytes && memory.is_cache() {
+                promise.steps.extend(make_room(missing_bytes, memory));
+                *stepped_at = now;
             }
         }
         promise.evicts &= fits || was_evicting;
@@ -314,5 +315,16 @@ mod tests {
         assert_eq!((granted_at, memory.limit_bytes() >> 20, room.evicts_for(ShardId(2))), (Some(4), 381, false));
         room.expire(at(9));
         assert_eq!(memory.limit_bytes(), 600 << 20);
+
+        memory.limit(4000 << 20);
+        memory.configure(
+            MemoryRecord { config: MemoryConfig { limit_bytes: 0, ..config }, ..Default::default() },
+            Revision(2),
+        );
+        let step = make_room(0, &memory);
+        assert_eq!(memory.limit_bytes() >> 20, 361, "a limit beyond the plan does not make the step larger");
+        drop(step);
+        let _copy = memory.frozen_copies().counter().upgrade();
+        assert!(make_room(0, &memory).is_none());
     }
 }

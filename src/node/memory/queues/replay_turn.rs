@@ -14,7 +14,7 @@ use crate::net::{Moment, lock};
 use crate::node::memory::NodeMemory;
 use crate::planted::{self, Bug};
 
-/// A holder that has not grown passes the turn on after this long, and so does one that has applied nothing for this long.
+/// A holder that has not grown passes the turn on after this long, and so does one that has had no entries for this long.
 const TURN_TIME: Duration = Duration::from_millis(500);
 
 /// Leaders come first, because their shards serve nothing until they have caught up.
@@ -41,7 +41,7 @@ struct Place {
 struct Tenure {
     began: Moment,
     first_bytes: u64,
-    applied_at: Moment,
+    active_at: Moment,
 }
 
 impl Place {
@@ -102,6 +102,8 @@ impl ReplayTurn {
         now: Moment,
     ) -> bool {
         let is_short = memory.is_short();
+        // A holder that has entries keeps the turn, also while it only removes data or waits for a frozen copy.
+        self.place.iter_mut().flat_map(|place| &mut place.tenure).for_each(|tenure| tenure.active_at = now);
         self.waits = if is_short && memory.frozen_copies().any() && !planted::is(Bug::ReplayCopiesFrozenData) {
             true
         } else if is_short || memory.admissible_bytes().is_some_and(|bytes| bytes <= replayer.uncounted_bytes) {
@@ -119,19 +121,18 @@ impl ReplayTurn {
         let place = self.place.get_or_insert_with(|| Place::new(queue, !leads));
         let is_first = place.is_first();
         if is_first {
-            place.tenure.get_or_insert(Tenure { began: now, first_bytes: data_bytes, applied_at: now }).applied_at =
-                now;
+            place.tenure.get_or_insert(Tenure { began: now, first_bytes: data_bytes, active_at: now });
         }
         is_first
     }
 
     /// Gives up the place of a replica that has caught up, or that holds up the others without applying anything.
-    pub fn tick(&mut self, is_behind: bool, is_busy: bool, now: Moment) {
+    pub fn tick(&mut self, is_behind: bool, is_busy: bool, data_bytes: u64, now: Moment) {
         if !is_behind {
             *self = Self::default();
         } else if let Some(place) = self.place.as_mut().filter(|place| place.is_first() && !is_busy) {
-            let tenure = place.tenure.get_or_insert(Tenure { began: now, first_bytes: 0, applied_at: now });
-            if now.since(tenure.applied_at) >= TURN_TIME {
+            let tenure = place.tenure.get_or_insert(Tenure { began: now, first_bytes: data_bytes, active_at: now });
+            if now.since(tenure.active_at) >= TURN_TIME {
                 self.place = None;
             }
         }
@@ -177,11 +178,20 @@ mod tests {
         assert!(first.admits(&memory, follower(100), || true, at(0)));
         assert!(second.admits(&memory, Replayer { leads: true, ..follower(100) }, || true, at(0)));
         for (ms, is_on_fork, is_passed_on) in [(499, false, false), (600, true, false), (600, false, true)] {
-            second.tick(true, is_on_fork, at(ms));
+            second.tick(true, is_on_fork, 100, at(ms));
             assert_eq!(first.admits(&memory, follower(200), || true, at(ms)), is_passed_on);
         }
-        first.tick(false, false, at(600));
+        first.tick(false, false, 200, at(600));
         assert!(lock(&memory.replay_turns().0).is_empty());
+    }
+
+    #[test]
+    fn a_holder_keeps_the_turn_while_it_comes_down_from_its_peak() {
+        let (memory, [mut first, mut second]) = (overfull(), <[ReplayTurn; 2]>::default());
+        assert!(first.admits(&memory, follower(100), || true, at(0)));
+        assert!(first.admits(&memory, follower(300), || false, at(400)));
+        first.tick(true, false, 200, at(600));
+        assert!(!second.admits(&memory, follower(100), || true, at(600)));
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl Replica {
     pub(in crate::node::replica) fn limit_catch_up(&mut self, data_room: Option<u64>, now: Moment) {
         if self.snapshots.turn.is_engaged() {
             let is_behind = self.group().lacks_committed() || !self.log.backlog().is_empty();
-            self.snapshots.turn.tick(is_behind, self.log.backlog().is_on_fork(), now);
+            self.snapshots.turn.tick(is_behind, self.log.backlog().is_on_fork(), self.share.accounted_bytes(), now);
         }
         if !self.group().lacks_committed() && !self.group().has_requested(LogIndex(u64::MAX)) {
             self.snapshots.growth = CatchUpGrowth::default();

@@ -312,10 +312,12 @@ impl Replica {
         }
     }
 
-    /// Takes a snapshot right after a mark. A starting replica skips this, since it replays marks that are no longer of interest.
+    /// Takes a snapshot right after a mark. A starting replica skips this, since it replays marks that are no longer of interest. So
+    /// does one that catches up on a short node, where the copy would stop all replays (M31).
     fn marked_at(&mut self, id: MarkId, part: &Part<'_>, turn: &mut Turn<'_>) -> EntryOutcome {
         if let Some(keyspace) = self.log.keyspace()
             && !self.reads.is_starting()
+            && !(self.admission.memory().is_short() && catching_up::catches_up(self))
         {
             self.snapshots.keep_marked(Marked { id, index: part.index, state: keyspace.freeze() });
         }
