@@ -131,6 +131,11 @@ impl Session {
         self.last_command.map_or(CommandId::Foreign, |spec| spec.id)
     }
 
+    /// The same, with its subcommand.
+    pub(crate) const fn last_spec(&self) -> Option<&'static CommandSpec> {
+        self.last_command
+    }
+
     /// The connection's ID, as returned by `CLIENT ID`.
     pub const fn id(&self) -> u64 {
         self.id

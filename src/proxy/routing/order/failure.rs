@@ -30,7 +30,7 @@ fn expire_if_unsent<B: Backend>(request: &mut Request<B>, now: Moment) {
 
 /// Whether later requests may run although this command has failed. Monitoring tools send these during an outage too.
 fn has_no_effect(spec: &CommandSpec) -> bool {
-    only_reads(spec) || matches!(spec.name, "client|list" | "config|get" | "info") || spec.name.starts_with("pubsub|")
+    only_reads(spec) || spec.id == CommandId::Info || matches!(spec.name, "client|list" | "config|get")
 }
 
 /// Whether nothing has arrived behind a request, although its client has had the time to send it.
@@ -109,8 +109,9 @@ impl<B: Backend> Router<B> {
     #[cold]
     pub fn review_local_error(&mut self, id: ClientId, error: &[u8]) -> Option<Vec<u8>> {
         let outage = Outage::of(error, false)?;
-        let command = self.core.clients[id].session.last_command();
-        self.note_failure(id, None, !by_id(command).is_some_and(has_no_effect));
+        let session = &self.core.clients[id].session;
+        let (command, spec) = (session.last_command(), session.last_spec());
+        self.note_failure(id, None, !spec.is_some_and(has_no_effect));
         self.as_restarting_server(id, command, outage, false)
     }
 
