@@ -133,7 +133,8 @@ fn replicas_that_differ_and_a_wrong_clock_are_told() {
     };
     // Not by the program `faketime`, which would stay between as a process of its own.
     let library = format!("LD_PRELOAD=/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1", std::env::consts::ARCH);
-    let ahead = ["env", &library, "FAKETIME=+30", "DONT_FAKE_MONOTONIC=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"];
+    let real_monotonic = ["DONT_FAKE_MONOTONIC=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0"];
+    let ahead = [&["env", &library, "FAKETIME=+30"][..], &real_monotonic].concat();
     scene.provoke(
         &[("clock-off", "s ahead of the others", "NTP on the machine of n3")],
         |it| restart(it, &ahead),

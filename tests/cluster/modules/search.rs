@@ -2,7 +2,7 @@
 
 use redis::{Connection, Value};
 
-use crate::support::{Cluster, ConfigFile, config_text, free_ports, pontoon, printed, program, until, until_true};
+use crate::support::{Cluster, ConfigFile, config_text, free_ports, pontoon, printed, program, until, until_bulk, until_true};
 
 const CREATE: &str = "FT.CREATE items PREFIX 1 item: SCHEMA kind TAG n NUMERIC text TEXT";
 
@@ -127,10 +127,11 @@ fn a_graph_is_linked_again_after_a_kill_and_serves_hybrid_searches() {
     let search = "FT.HYBRID i SEARCH w7 VSIM @v $q KNN 2 K 1 LOAD 1 @t PARAMS 2 q 1234 \
         -> [total_results 2 results [[t w7] [t w1234]] warnings [] execution_time ";
     let await_links = |cluster: &Cluster, client: &mut Connection| {
-        until_true("all vectors are linked", || {
-            let is_linked = indexed(cluster, "documents") == 5200 && indexed(cluster, "unlinked_vectors") == 0;
+                // Linking runs at a low priority, so a busy machine delays it.
+        until_bulk("all vectors are linked", || {
+            let counts = ["documents", "unlinked_vectors"].map(|field| indexed(cluster, field));
             converse(client, search);
-            is_linked
+            if counts == [5200, 0] { Ok(()) } else { Err(format!("documents and unlinked vectors: {counts:?}")) }
         });
     };
     await_links(&cluster, client);

@@ -396,6 +396,8 @@ pub fn see_clock(command: &mut Command, file: &Path) {
     command.env("LD_PRELOAD", library).env("FAKETIME_NO_CACHE", "1").env("FAKETIME_TIMESTAMP_FILE", file);
     // The name depends on the version.
     command.env("DONT_FAKE_MONOTONIC", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    // With this workaround, every timed wait on the monotonic clock returns immediately, so jemalloc's threads would spin.
+    command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0");
 }
 
 /// Sets a clock: so many seconds from the right time.
