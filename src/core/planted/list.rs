@@ -13,6 +13,8 @@ bugs! {
     SubscribersCountedAtApply,
     /// The replicas of an overfull node all grow at once while they catch up.
     ReplaysPeakTogether,
+    /// A follower that has requested a snapshot for lack of memory still applies the entries that it has.
+    BacklogOutgrowsNode,
     /// A replica catches up although its node is short, and a frozen copy keeps each changed record alive.
     ReplayCopiesFrozenData,
     /// A leader limits requests by its own node's memory, and not by that of its followers.

@@ -17,7 +17,7 @@ use crate::keyspace::{Holding, ReadTable};
 use crate::net::Moment;
 use crate::node::actions::EngineAction;
 use crate::node::memory::Weight;
-use crate::node::replica::{EvictionTarget, Replica};
+use crate::node::replica::{EvictionTarget, Replica, catches_up};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::frame::{Kind, put_numbered, split_numbered};
 use crate::topology::gates::IDLE_TIMES_FROM;
@@ -166,12 +166,14 @@ impl Engine {
         let mut weight = Weight::default();
         for replica in self.replicas.values_mut() {
             let (evictable, is_starting) = (evictable(replica), replica.reads().is_starting());
+            let is_outdated = catches_up(replica);
             let share = replica.share_mut();
             let target_bytes = share.cap_target((target_bytes_max - weight.target_bytes).min(evictable.bytes));
             weight.data_bytes += share.accounted_bytes();
             weight.evictable_bytes += evictable.bytes;
             weight.target_bytes += target_bytes;
             weight.starting_bytes += if is_starting { share.accounted_bytes() } else { 0 };
+            weight.outdated_bytes += if is_outdated { share.accounted_bytes() } else { 0 };
             weight.stalled_bytes += if share.is_stalled() { target_bytes } else { 0 };
             if can_evict_more(replica) {
                 weight.evictors += 1;

@@ -66,17 +66,19 @@ impl Engine {
         let own_bytes = replica.keyspace().map_or(0, |keyspace| keyspace.footprint());
         let bytes = announced_bytes.unwrap_or(own_bytes);
         if !ArrivalMark::OF_SECOND_COPY.has_room_for(bytes, &memory) && replica.can_release_state(index) {
-            // The gauge shows the freed memory only by the next offer. A replica with a backlog must first apply it.
+            // The gauge shows the freed memory only by the next offer. A write on a fork must first end.
             self.make_room_for_snapshot((shard, index), now, wall, answers);
             self.stop_receiving(shard);
             return Err("the replica must first free its outdated state".to_owned());
         }
         let mark = ArrivalMark::of_replica(replica.group().members().all_voters().any(|id| id == replica.id()));
+        // A cache must not evict for data that its other replicas are about to delete or replace.
+        let outdated_bytes = memory.weight().outdated_bytes.max(replica.share().accounted_bytes());
         let need = SnapshotNeed {
             bytes,
             is_announced: announced_bytes.is_some(),
             free_bytes: mark.room_bytes(&memory),
-            other_bytes: memory.used_bytes().saturating_sub(replica.share().accounted_bytes()),
+            other_bytes: memory.used_bytes().saturating_sub(outdated_bytes),
         };
         if let Err(missing_bytes) = replica.snapshot_room_mut().reserve(need, &memory, now) {
             self.stop_receiving(shard);

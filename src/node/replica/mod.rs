@@ -84,6 +84,7 @@ use sweeping::Sweeping;
 use writing::Admission;
 use writing::pending::PendingWrites;
 
+pub(super) use apply::catching_up::catches_up;
 pub(super) use apply::replay::{Replay, log_entry};
 pub(super) use context::{Context, Incoming, TurnBuffers};
 pub use context::{ReplicaCounts, TransferCounts, TransferReason, Turn};

@@ -498,6 +498,11 @@ impl NodeMemory {
         &self.0.node.replay_turns
     }
 
+    #[cfg(test)]
+    pub fn become_short(&self) {
+        self.ledger().record(self.plan().expect("it has a container").tight_bytes() + 1, Default::default());
+    }
+
     /// How far the data is below the most that leaders would admit. `None` without a limit.
     pub fn admissible_bytes(&self) -> Option<u64> {
         let limit = self.limit_bytes();

@@ -17,6 +17,8 @@ pub struct Weight {
     pub target_bytes: u64,
     /// The data of replicas that are still catching up. It may have been deleted long ago, so other shards must not evict for it.
     pub starting_bytes: u64,
+    /// The same, and also that of followers that have fallen far behind.
+    pub outdated_bytes: u64,
     /// The targets of stalled shards. They keep them, or an election would cost the other shards their keys.
     pub stalled_bytes: u64,
     /// The number of replicas that can take a higher target, and their evictable keys.
@@ -31,6 +33,7 @@ impl Weight {
         self.evictable_bytes = self.evictable_bytes - before.evictable_bytes + after.evictable_bytes;
         self.target_bytes = self.target_bytes - before.target_bytes + after.target_bytes;
         self.starting_bytes = self.starting_bytes - before.starting_bytes + after.starting_bytes;
+        self.outdated_bytes = self.outdated_bytes - before.outdated_bytes + after.outdated_bytes;
         self.stalled_bytes = self.stalled_bytes - before.stalled_bytes + after.stalled_bytes;
         self.evictors = self.evictors - before.evictors + after.evictors;
         self.evictor_keys = self.evictor_keys - before.evictor_keys + after.evictor_keys;

@@ -68,6 +68,8 @@ impl Drop for Place {
 #[derive(Clone, Copy, Debug)]
 pub struct Replayer {
     pub leads: bool,
+    /// Whether it has grown too much, and expects a snapshot instead.
+    pub awaits_snapshot: bool,
     pub data_bytes: u64,
     /// How much of that its node has not counted yet.
     pub uncounted_bytes: u64,
@@ -106,6 +108,9 @@ impl ReplayTurn {
         self.place.iter_mut().flat_map(|place| &mut place.tenure).for_each(|tenure| tenure.active_at = now);
         self.waits = if is_short && memory.frozen_copies().any() && !planted::is(Bug::ReplayCopiesFrozenData) {
             true
+        } else if is_short && replayer.awaits_snapshot {
+            self.place = None;
+            may_add()
         } else if is_short || memory.admissible_bytes().is_some_and(|bytes| bytes <= replayer.uncounted_bytes) {
             may_add() && !self.take_turn(memory.replay_turns(), replayer, now) && !planted::is(Bug::ReplaysPeakTogether)
         } else {
@@ -149,7 +154,7 @@ mod tests {
     }
 
     const fn follower(data_bytes: u64) -> Replayer {
-        Replayer { leads: false, data_bytes, uncounted_bytes: 0 }
+        Replayer { leads: false, awaits_snapshot: false, data_bytes, uncounted_bytes: 0 }
     }
 
     fn overfull() -> NodeMemory {

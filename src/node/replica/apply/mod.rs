@@ -1,7 +1,7 @@
 //! The apply loop: it applies committed entries and snapshots to the log's state machine, and passes their outcomes to the other parts.
 
 pub(super) mod backlog;
-mod catching_up;
+pub(super) mod catching_up;
 mod poison;
 pub(super) mod quarantine;
 pub(super) mod replay;
@@ -326,20 +326,24 @@ impl Replica {
         EntryOutcome::Reply
     }
 
-    /// Whether it can do without its state, once its backlog is applied, because a snapshot at `index` is arriving. Only a replica whose
-    /// log ends before that committed index can: it could not be elected anyway.
+        /// Whether it can do without its state, because a snapshot at `index` is arriving. A replica whose log ends before that committed
+    /// index can, since it could not be elected anyway. So can one that lacks the memory to apply its log (M32).
     /// A replica that is rebuilt after a divergence has a current log, and so needs room for two copies. So does one
     /// with a poison entry.
     pub fn can_release_state(&self, index: LogIndex) -> bool {
         let is_plain = self.keyspace().is_some() && !self.is_tiered() && !self.log.quarantine().is_active();
-        let is_outdated = index > self.group().last_index() && !self.group().leads();
-        is_plain && is_outdated && self.log.state_index() > LogIndex(0)
+        let cannot_replay = self.snapshots.growth.is_excessive() && self.group().has_requested(index);
+        let is_outdated = index > self.group().last_index() || cannot_replay;
+        is_plain && is_outdated && !self.group().leads() && self.log.state_index() > LogIndex(0)
     }
 
     /// Gives up the state if it can. Its files stay, so a restart brings the state back.
     pub fn release_state(&mut self, index: LogIndex, turn: &mut Turn<'_>) -> Option<Machine> {
-        if !self.can_release_state(index) || !self.log.backlog().is_empty() {
+        if !self.can_release_state(index) || self.log.backlog().is_on_fork() {
             return None;
+        }
+        if !self.log.backlog().is_empty() {
+            self.log.backlog_mut().cut();
         }
         let state = self.log.release_state();
         self.abandon(RefusalReason::Loading, turn);

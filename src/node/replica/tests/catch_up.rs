@@ -121,12 +121,62 @@ fn m28_a_follower_that_grows_on_an_overfull_node_requests_a_snapshot() {
     }
 }
 
+/// The third replica has the whole log of 40 bitmaps of 1 MB, and its node becomes short before it applies them.
+fn with_unapplied_bitmaps() -> Story {
+    let mut trio = Trio::led(second(), true);
+    trio.engines.iter_mut().for_each(|engine| engine.adopt_level(Level::NEWEST));
+    let mut story = Story { trio, disk: SimulatedDisk::new(1), snapshots: 0, reads: 0 };
+    story.trio.engines[AWAY].replica_mut(SHARD).unwrap().log.backlog_mut().pause_after_entry();
+    for number in 0..40 {
+        story.trio.ask(0, &["SETBIT", &format!("k{number}"), "8000000", "1"], |head| head.kind = WRITE);
+        story.ticks(1);
+    }
+    assert_eq!(story.trio.replica(AWAY).group().last_index(), story.trio.replica(0).applied());
+    let follower = story.trio.engines[AWAY].replica_mut(SHARD).unwrap();
+    follower.admission.memory().share_machine(1000 << 20);
+    follower.admission.memory().become_short();
+    follower.log.backlog_mut().resume();
+    story
+}
+
+#[test]
+fn m32_a_follower_whose_own_log_does_not_fit_gives_up_its_state_for_a_snapshot() {
+    let mut story = with_unapplied_bitmaps();
+    story.ticks(20_000 / TICK.as_millis() as usize);
+    let bytes = story.trio.replica(AWAY).share().accounted_bytes();
+    assert!((1..4 << 20).contains(&bytes), "{bytes}");
+    assert_eq!(story.snapshots, 1);
+
+    let (index, times) = (story.trio.replica(0).applied(), (story.trio.now(), story.trio.wall()));
+    let declined = story.trio.engines[AWAY].reserve_for_snapshot((SHARD, index), None, times, &mut story.trio.told);
+    assert!(declined.unwrap_err().contains("free its outdated state"));
+    assert!(story.trio.replica(AWAY).keyspace().is_none());
+    assert_eq!(story.trio.replica(AWAY).group().last_index(), index, "it keeps its log");
+    story.trio.install(AWAY, Keyspace::new(1));
+    assert!(story.trio.replica(AWAY).log().backlog().is_empty());
+}
+
+#[test]
+fn a_follower_that_has_no_leader_to_ask_replays_its_log_after_all() {
+    let mut story = with_unapplied_bitmaps();
+    let committed = story.trio.replica(AWAY).group().applied().index;
+    let follower = story.trio.engines[AWAY].replica_mut(SHARD).unwrap();
+    follower.log.backlog_mut().pause_after_entry();
+    (0..2).for_each(|other| story.trio.separate(AWAY, other));
+    story.ticks(5_000 / TICK.as_millis() as usize);
+    story.trio.engines[AWAY].replica_mut(SHARD).unwrap().log.backlog_mut().resume();
+    story.ticks(5_000 / TICK.as_millis() as usize);
+    assert!(story.trio.replica(AWAY).applied() < committed);
+    story.ticks(10_000 / TICK.as_millis() as usize);
+    assert_eq!(story.trio.replica(AWAY).applied(), committed);
+}
+
 #[test]
 fn a_follower_that_has_caught_up_after_all_no_longer_wants_a_snapshot() {
     let mut trio = Trio::led(second(), true);
     // A change of leader withdraws a request, and the follower may then get the rest of the log.
     let growth = &mut trio.engines[AWAY].replica_mut(SHARD).unwrap().snapshots.growth;
-    assert_eq!([0, 1 << 20].map(|bytes| growth.observe(bytes, true)), [false, true]);
+    assert_eq!([0, 1 << 20].map(|bytes| growth.observe(bytes, true, Moment::default())), [false, true]);
     trio.ticks(5);
     assert!(!trio.replica(AWAY).group().has_requested(LogIndex(u64::MAX)));
 }
