@@ -6,6 +6,7 @@ mod allocator;
 pub mod cgroup;
 pub mod clock;
 pub mod connect;
+pub mod datagram;
 pub mod descriptors;
 pub mod entropy;
 mod exit_request;

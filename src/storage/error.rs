@@ -81,9 +81,9 @@ impl StorageError {
         self.is_out_of_space() || matches!(self, Self::Io { source, .. } if passes(source))
     }
 
-    /// Whether a path leads nowhere, because a file or a directory was deleted or moved.
+    /// Whether a path leads nowhere, because a file or a directory was deleted or moved. NFS reports a stale handle for that.
     pub fn is_gone(&self) -> bool {
-        let gone = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+        let gone = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory, io::ErrorKind::StaleNetworkFileHandle];
         matches!(self, Self::Io { source, .. } if gone.contains(&source.kind()))
     }
 

@@ -133,6 +133,7 @@ fn the_page_lives_in_a_browser() {
     browser.post("/se/log", json!({"type": "browser"}));
 
     at_rest(&browser, &page);
+    when_paused_hidden_or_searching(&browser, &page);
     with_a_key_named_script(&browser, &cluster);
     an_edit_is_tried(&browser, &page);
     while_slots_move(&browser, &page, &cluster);
@@ -160,6 +161,30 @@ fn at_rest(browser: &Browser, page: &Page) {
         browser.value("[...new Set(performance.getEntriesByType('resource').map(it => new URL(it.name).origin))]");
     assert_eq!(origins, json!([page.url("")]));
     browser.picture("rest");
+}
+
+fn when_paused_hidden_or_searching(browser: &Browser, page: &Page) {
+    let claims = "[document.title, document.querySelectorAll('dl.fine, dl .fine').length]";
+    browser.act("a[href$=still]", "click", json!({}));
+    browser.await_in("#clients", &["PAUSED"]);
+    assert_eq!(browser.value(claims), json!(["Paused \u{b7} Pontoon", 0]));
+
+    browser.open(&page.url("/"));
+    let set_hidden = |is_hidden: bool| {
+        let property = format!("Object.defineProperty(document, 'hidden', {{value: {is_hidden}, configurable: true}})");
+        browser.value(&format!("{property}.dispatchEvent(new Event('visibilitychange'))"));
+    };
+    set_hidden(true);
+    assert_eq!(browser.value(claims), json!(["Paused \u{b7} Pontoon", 0]));
+    set_hidden(false);
+    browser.await_in("#clients", &["OK"]);
+
+    browser.act("input[name=find]", "value", json!({"text": "B\u{e007}"}));
+    browser.await_in("#processes", &["none has \"B\" in its name"]);
+    let found = "[document.querySelectorAll('#shards tbody tr').length, \
+        document.querySelector('#shards').getBoundingClientRect().bottom < innerHeight]";
+    await_text(&["[1,true]"], || browser.value(found).to_string());
+    browser.open(&page.url("/"));
 }
 
 fn with_a_key_named_script(browser: &Browser, cluster: &Cluster) {
@@ -194,7 +219,11 @@ fn an_edit_is_tried(browser: &Browser, page: &Page) {
     browser.act("summary", "click", json!({}));
     browser.act("textarea", "value", json!({"text": "weight = 3\n"}));
     browser.act("form.file button", "click", json!({}));
-    browser.await_in("#trial", &["shard b: weight 1 -> 3", "Make the same edit"]);
+    browser.await_in("#trial", &["shard b: weight 1 -> 3", "Make the same edit in shards.toml, and set version = 2"]);
+    browser.act("nav a[href$=history]", "click", json!({}));
+    browser.await_in("#events", &["started"]);
+    browser.post("/back", json!({}));
+    browser.await_in("#trial", &["shard b: weight 1 -> 3"]);
     assert_eq!(page.json("/api/cluster")["status"]["version"], 1);
 }
 

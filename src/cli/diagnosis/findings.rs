@@ -88,9 +88,13 @@ fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
     let has_proxy = facts.status.proxies.iter().any(|proxy| !connectivity.misses(&proxy.run_id));
     let hit =
         connectivity.missed_proxies.iter().map(|(sign, _)| &*sign.name).chain(connectivity.cut_proxies.keys().copied());
-    let none = |severity| Finding {
+    let none = || Finding {
         advice: Some("start a proxy. If one is running, check its network, config file and secret"),
-        ..Finding::new(severity, "NO PROXY", "each shard has a leader, but no proxy is connected to the nodes")
+        ..Finding::new(
+            Severity::Critical,
+            "NO PROXY",
+            "each shard has a leader, but no proxy is connected to the nodes",
+        )
     };
     match (named(hit), has_proxy) {
         (Some(names), true) => Some(Finding::new(
@@ -98,8 +102,8 @@ fn without_proxies(facts: &ClusterFacts<'_>) -> Option<Finding> {
             "PARTLY",
             format!("clients of {names} may need another proxy; {}", served(facts)),
         )),
-        (Some(_), false) => Some(none(Severity::Critical)),
-        (None, false) if facts.load.clients.is_none() => Some(none(Severity::Warning)),
+        (Some(_), false) => Some(none()),
+        (None, false) if facts.load.clients.is_none() => Some(none()),
         (None, _) => None,
     }
 }

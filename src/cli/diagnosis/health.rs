@@ -95,6 +95,10 @@ impl<'a> ShardHealth<'a> {
         for replica in record.all_replicas() {
             health.count(&replica.node, voters.contains(&replica.id), replicas.get(&replica.id).copied(), connectivity);
         }
+        // Shards with the same nodes get the same advice, and so share one problem.
+        for nodes in [&mut health.away, &mut health.full, &mut health.idle, &mut health.behind] {
+            nodes.sort_unstable();
+        }
         health
     }
 

@@ -1,24 +1,26 @@
 //! Status notifications to systemd (`Type=notify`). They do nothing if systemd did not start the process.
 
-use sd_notify::NotifyState;
+use crate::net::datagram;
 
 /// Reports readiness, which lets `systemctl start` return.
 pub fn ready() {
-    tell(&[NotifyState::Ready, NotifyState::Status("")]);
+    tell("READY=1\nSTATUS=\n");
 }
 
 /// Reports what startup is waiting for, as shown by `systemctl status`.
 pub fn starting(reason: &str) {
-    tell(&[NotifyState::Status(reason)]);
+    tell(&format!("STATUS={}\n", reason.replace('\n', " ")));
 }
 
 /// Reports that shutdown has begun.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    tell("STOPPING=1\n");
 }
 
-fn tell(news: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(news) {
+fn tell(news: &str) {
+    if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
+        && let Err(error) = datagram::send(&name, news.as_bytes())
+    {
         tracing::warn!("cannot notify systemd: {error}");
     }
 }

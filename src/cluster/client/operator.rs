@@ -230,7 +230,8 @@ impl Operator {
     }
 
     async fn connect_with(&self, target: Target, key: Option<&LinkKey>) -> Result<OperatorConnection, OperatorError> {
-        let found = self.names.look_up(&target.addr).await.map_err(|error| target.unreachable(os_reason(&error)))?;
+        let found =
+            self.names.look_up(&target.addr).await.map_err(|error| target.unreachable(os_reason(&error)))?.addrs;
         let stream = match timeout(CONNECT_TIMEOUT, connect(&found)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(target.unreachable(os_reason(&error))),

@@ -59,6 +59,13 @@ impl Baseline {
         }
     }
 
+    /// The saved text, of whichever cluster. It names the nodes while the copy itself cannot be parsed.
+    pub fn saved(&self) -> Option<ShardsConfig> {
+        self.paths
+            .iter()
+            .find_map(|path| ShardsConfig::parse(str::from_utf8(read_small(path).bytes().ok()?).ok()?, "").ok())
+    }
+
     pub fn is_known(&self, catalog: &Catalog) -> bool {
         self.newest(catalog).is_some()
     }

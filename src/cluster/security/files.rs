@@ -81,6 +81,7 @@ impl KeyFiles {
 
     fn follow(&self, mut known: Contents, keyring: &Keyring, clock: &Clock) {
         let (mut warned, mut successor) = (None, None);
+        let mut unfit_before: Vec<String> = Vec::new();
         let now = || clock.wall().get() / 1000;
         for looks in 1..u64::MAX {
             let warning = keyring.load().certificate.as_ref().and_then(|own| own.report.warning(now()));
@@ -88,6 +89,11 @@ impl KeyFiles {
                 tracing::warn!("the certificate {text}");
             }
             warned = warning;
+            let unfit = Vec::from_iter(keyring.load().certificate.iter().flat_map(|own| own.report.unfit_lines(now())));
+            for line in unfit.iter().filter(|line| !unfit_before.contains(line)) {
+                tracing::warn!("{line}");
+            }
+            unfit_before = unfit;
             if looks.is_multiple_of(COMPLAINT_LOOKS) {
                 keyring.forget_complaints();
             }

@@ -197,11 +197,16 @@ impl TlsSurvey {
             let without = self.processes.iter().filter(|one| one.is_proxy && one.report.certificate.is_none());
             lines.extend(named(without.map(|one| one.process.clone())).map(|who| format!("no certificate: {who}")));
         }
+        let mut unfit: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (process, certificate) in certificates {
+            for line in certificate.unfit_lines(now_unix_seconds) {
+                unfit.entry(line).or_default().push(process.to_string());
+            }
             lines.extend(
                 certificate.warning(now_unix_seconds).map(|text| format!("the certificate of {process} {text}")),
             );
         }
+        lines.extend(unfit.into_iter().filter_map(|(line, who)| Some(format!("{}: {line}", named(who)?))));
         for Surveyed { process, report, .. } in &self.processes {
             lines.extend(report.troubles.iter().map(|trouble| format!("{process} ignores new files: {trouble}")));
         }

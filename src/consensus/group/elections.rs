@@ -16,9 +16,13 @@ const PUT_OFF_TICKS: u64 = 4;
 const PUT_OFF_GROWS_MAX: u64 = 4;
 /// The wait for an election's result doubles at most so many times.
 const VOTE_WAIT_DOUBLINGS_MAX: u32 = 4;
+/// A candidate syncs its term before it asks for votes, and a voter syncs before it answers. Each may first wait for an earlier sync.
+const SYNCS_PER_STEP: usize = 2;
+/// A longer sync says more about this replica's disk than about those of the others.
+const SYNC_TICKS_MAX: usize = 120;
 
 /// Tracks elections that have not produced a leader.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Elections {
     /// Elections started since a leader was last known.
     count: u64,
@@ -29,31 +33,62 @@ pub(super) struct Elections {
     /// Whether it has withdrawn in favour of a better candidate, and has not campaigned since.
     has_withdrawn: bool,
     vote_wait: VoteWait,
+    /// The last term for which it has granted a pre-vote, and the ticks that it has waited for that candidate.
+    backed: Option<(u64, usize)>,
+    /// How long a sync takes on this node. The other members' disks are assumed to be alike.
+    sync_ticks: usize,
 }
 
-/// Extends the timeout of a replica that has voted, by twice as much in each term. A vote takes a sync at both ends, so on
-/// slow disks a fixed timeout would void every election.
-#[derive(Debug, Default)]
+/// Extends the timeout of a replica that has voted: by the syncs that an election takes, and by twice as much in each further term,
+/// in case other disks are slower. A fixed timeout would void every election.
+#[derive(Clone, Copy, Debug, Default)]
 struct VoteWait {
     term: u64,
     doublings: u32,
-    left_ticks: usize,
+    extra_ticks: usize,
+    waited_ticks: usize,
 }
 
 impl VoteWait {
-    /// Whether to skip a tick of this term. The first election skips none.
-    fn takes_tick(&mut self, term: u64, lease_ticks: usize) -> bool {
+    /// Whether to skip a tick of this term.
+    fn takes_tick(&mut self, term: u64, lease_ticks: usize, sync_ticks: usize) -> bool {
         if std::mem::replace(&mut self.term, term) != term {
-            self.left_ticks = if self.doublings == 0 { 0 } else { lease_ticks << self.doublings };
+            self.extra_ticks = if self.doublings == 0 { 0 } else { lease_ticks << self.doublings };
+            self.waited_ticks = 0;
             self.doublings = VOTE_WAIT_DOUBLINGS_MAX.min(self.doublings + 1);
         }
-        let waits = self.left_ticks > 0 && !planted::is(Bug::VoteWaitFixed);
-        self.left_ticks -= usize::from(waits);
+        let waits =
+            self.waited_ticks < self.extra_ticks + 2 * SYNCS_PER_STEP * sync_ticks && !planted::is(Bug::VoteWaitFixed);
+        self.waited_ticks += usize::from(waits);
         waits
     }
 }
 
+impl Elections {
+    /// Whether to skip a tick, because the candidate that this replica has backed may still be syncing its new term.
+    fn awaits_candidate(&mut self, term: u64) -> bool {
+        let Some((_, waited_ticks)) = self.backed.as_mut().filter(|(backed, _)| *backed > term) else { return false };
+        *waited_ticks += 1;
+        *waited_ticks <= SYNCS_PER_STEP * self.sync_ticks
+    }
+}
+
 impl Group {
+    /// Sets how long a sync takes on this node.
+    pub fn set_sync_ticks(&mut self, ticks: usize) {
+        self.elections.sync_ticks = ticks.min(SYNC_TICKS_MAX);
+    }
+
+    /// Called after raft-rs has handled a pre-vote request. Only the first candidate for a term delays this replica.
+    pub(super) fn note_pre_vote(&mut self) {
+        let answer = self.raw.raft.msgs.last().filter(|it| it.get_msg_type() == MessageType::MsgRequestPreVoteResponse);
+        if let Some(term) = answer.filter(|it| !it.reject).map(|it| it.term)
+            && self.elections.backed.is_none_or(|(backed, _)| backed < term)
+        {
+            self.elections.backed = Some((term, 0));
+        }
+    }
+
     pub fn tick(&mut self) {
         self.quiet_ticks = self.quiet_ticks.saturating_sub(1);
         self.ask_the_others();
@@ -138,10 +173,16 @@ impl Group {
     /// Whether to skip this tick in order to delay an election. Replicas that started under different catalogs may have the same election
     /// timeout. Without a backoff they would all campaign at once, split the vote, and repeat.
     fn puts_election_off(&mut self) -> bool {
+        let (term, Elections { backed, sync_ticks, .. }) = (self.raw.raft.term, self.elections);
         if self.raw.raft.leader_id != raft::INVALID_ID {
-            self.elections = Elections::default();
+            // A follower grants a pre-vote before it gives up on its leader.
+            let backed = backed.filter(|_| self.raw.raft.election_elapsed >= self.lease_ticks);
+            self.elections = Elections { backed, sync_ticks, ..Elections::default() };
         }
-        if self.has_open_vote() && self.elections.vote_wait.takes_tick(self.raw.raft.term, self.lease_ticks) {
+        if self.raw.raft.state == StateRole::Follower && self.elections.awaits_candidate(term) {
+            return true;
+        }
+        if self.has_open_vote() && self.elections.vote_wait.takes_tick(term, self.lease_ticks, sync_ticks) {
             return true;
         }
         if !self.would_stand() {

@@ -290,6 +290,10 @@ impl Group {
             MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
+            MessageType::MsgRequestPreVote => {
+                _ = self.raw.step(message);
+                self.note_pre_vote();
+            }
             _ => _ = self.raw.step(message),
         }
     }

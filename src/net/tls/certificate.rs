@@ -16,7 +16,8 @@ use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::BasicConstraints;
 
-use super::mutual::client_verifier;
+use super::mutual::{client_verifier, unfit_authorities};
+use super::rewriting::Rewritten;
 use super::validity;
 use crate::protocol::reports::tls::CertificateReport;
 use crate::topology::config::ClientPolicy;
@@ -45,10 +46,15 @@ pub enum CertificateError {
     Mismatch,
 }
 
+/// Parses any valid certificate, also one that exceeds the library's limits.
+pub(super) fn parse(certificate: &CertificateDer<'_>) -> Option<X509> {
+    X509::from_der(&Rewritten::within_limits(certificate).certificate).ok()
+}
+
 /// The subject's first common name. Like Redis, it takes any string type, and does not check the type's alphabet.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-    let parsed = X509::from_der(certificate).ok()?;
+    let parsed = parse(certificate)?;
     let subject = parsed.tbs_certificate().subject();
     if let Ok(name) = subject.common_name() {
         return name.map(String::from);
@@ -86,7 +92,8 @@ impl Certificate {
         let (provider, certified) = (super::provider(), certified_key(chain, key)?);
         let authorities =
             if authorities.trim_ascii().is_empty() { Vec::new() } else { certificates(authorities, AUTHORITIES)? };
-        let report = validity::report(&certified.cert, &authorities, Some(now))?;
+        let mut report = validity::report(&certified.cert, &authorities, Some(now))?;
+        report.unfit_authorities = unfit_authorities(&authorities, now);
         let shown = Arc::new(SingleCertAndKey::from(certified));
         let config = |verifier| {
             let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -117,7 +124,7 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Ce
     let key = PrivateKeyDer::from_pem_slice(&tidied(key)).map_err(|_| CertificateError::NoKey)?;
     let key = super::provider().key_provider.load_private_key(key).map_err(|_| CertificateError::UnsupportedKey)?;
     // Avoid rustls's own check. It rejects X.509 version 1 certificates, which `openssl x509 -req` creates and clients accept.
-    let leaf = X509::from_der(&chain[0]).map_err(|_| CertificateError::Malformed(CHAIN))?;
+    let leaf = parse(&chain[0]).ok_or(CertificateError::Malformed(CHAIN))?;
     let public = leaf.tbs_certificate().subject_public_key_info().to_der();
     if public.ok().as_deref() != key.public_key().as_deref() {
         return Err(CertificateError::Mismatch);
@@ -127,7 +134,7 @@ pub(super) fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Ce
 
 /// Whether a trusted certificate vouches for other servers. One with `CA:FALSE` vouches only for itself, which rustls does not check.
 pub(super) fn may_issue(trusted: &CertificateDer<'_>) -> bool {
-    let Ok(parsed) = X509::from_der(trusted) else { return true };
+    let Some(parsed) = parse(trusted) else { return true };
     !matches!(parsed.tbs_certificate().get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if !constraints.ca)
 }
 

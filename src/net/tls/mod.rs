@@ -13,6 +13,7 @@ mod client;
 mod keyring;
 mod mutual;
 mod record_budget;
+mod rewriting;
 mod secret;
 mod session;
 mod stream;

@@ -3,7 +3,7 @@
 //! rustls follows the rules of the public web, and rejects three kinds of certificate that `openssl` makes by default and that redis-cli
 //! accepts: X.509 version 1, a server's own certificate with `CA:TRUE`, and one that names its host only in the common name (CN).
 //!
-//! Such a certificate is rewritten into an equivalent that rustls accepts, and its signature is checked against the original bytes. So
+//! Such a certificate is [rewritten](super::rewriting) into an equivalent that rustls accepts, and its signature is checked against the original bytes. So
 //! rustls still does all of the path validation: signatures, validity periods, key usage, path lengths and name constraints.
 
 use std::net::IpAddr;
@@ -12,20 +12,19 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_cert::Version;
-use x509_cert::der::asn1::{AnyRef, Ia5String, OctetString};
+use x509_cert::der::asn1::{Ia5String, OctetString};
 use x509_cert::der::oid::AssociatedOid;
-use x509_cert::der::{Decode, Encode, Tag, TagNumber};
+use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
 
 use super::certificate::{X509, may_issue};
+use super::rewriting::{Rewritten, as_signed, explicit, is_explicit, tagged};
 
 /// The certificates that a client trusts.
 #[derive(Debug)]
@@ -69,12 +68,14 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let (trust, leaf) = (&self.trust, Leaf::of(presented));
-        let parsed = ParsedCertificate::try_from(&leaf.certificate)?;
-        let algorithms: Vec<_> = trust.algorithms.all.iter().map(|&inner| AsSigned { inner, leaf: &leaf }).collect();
-        let algorithms: Vec<_> = algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm).collect();
+        let parsed = ParsedCertificate::try_from(&leaf.rewritten.certificate)?;
+        let issuers = Vec::from_iter(intermediates.iter().map(Rewritten::within_limits));
+        let intermediates = Vec::from_iter(issuers.iter().map(|it| it.certificate.clone()));
         let is_listed = trust.certificates.iter().any(|known| known[..] == presented[..]);
         let anchors = if is_listed { &trust.roots } else { &trust.issuers };
-        verify_server_cert_signed_by_trust_anchor(&parsed, anchors, intermediates, now, &algorithms)?;
+        as_signed(trust.algorithms.all, &Vec::from_iter(issuers.iter().chain([&leaf.rewritten])), |algorithms| {
+            verify_server_cert_signed_by_trust_anchor(&parsed, anchors, &intermediates, now, algorithms)
+        })?;
         // A certificate that is itself trusted identifies its server, and its CN is often a mere label.
         let is_pinned = is_listed && leaf.lacks_alt_names;
         if !is_pinned && self.alias.as_ref().is_none_or(|alias| verify_server_name(&parsed, alias).is_err()) {
@@ -89,7 +90,7 @@ impl ServerCertVerifier for ServerVerifier {
         presented: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Leaf::of(presented).certificate, signed, &self.trust.algorithms)
+        verify_tls12_signature(message, &Leaf::of(presented).rewritten.certificate, signed, &self.trust.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -98,7 +99,7 @@ impl ServerCertVerifier for ServerVerifier {
         presented: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Leaf::of(presented).certificate, signed, &self.trust.algorithms)
+        verify_tls13_signature(message, &Leaf::of(presented).rewritten.certificate, signed, &self.trust.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -109,23 +110,22 @@ impl ServerCertVerifier for ServerVerifier {
 /// A server's own certificate, in the form that rustls gets to see.
 #[derive(Debug)]
 struct Leaf {
-    certificate: CertificateDer<'static>,
-    /// If it was rewritten: its `TBSCertificate`, and the one that the issuer signed.
-    bodies: Option<(Vec<u8>, Vec<u8>)>,
+    rewritten: Rewritten,
     /// Whether the original has no subject alternative names (SANs).
     lacks_alt_names: bool,
 }
 
 impl Leaf {
     fn of(presented: &CertificateDer<'_>) -> Self {
-        let unchanged = || Self { certificate: presented.clone().into_owned(), bodies: None, lacks_alt_names: false };
-        Self::rewritten(presented).unwrap_or_else(unchanged)
+        let mut leaf = Self { rewritten: Rewritten::within_limits(presented), lacks_alt_names: false };
+        leaf.modernize();
+        leaf
     }
 
     /// Makes it version 3, drops its basic constraints, and turns its CN into a SAN if it has none. `None` if it needs no change, or is
     /// malformed.
-    fn rewritten(presented: &[u8]) -> Option<Self> {
-        let parsed = X509::from_der(presented).ok()?;
+    fn modernize(&mut self) -> Option<()> {
+        let parsed = X509::from_der(&self.rewritten.certificate).ok()?;
         let body = parsed.tbs_certificate();
         let is_authority = body.get_extension::<BasicConstraints>().ok()?.is_some_and(|(_, it)| it.ca);
         let mut extensions = body.extensions().cloned().unwrap_or_default();
@@ -135,19 +135,16 @@ impl Leaf {
         }
         extensions.retain(|it| it.extn_id != BasicConstraints::OID);
         extensions.extend(common_name(&parsed).filter(|_| lacks_alt_names));
-        let (version, extensions) = (Version::V3.to_der().ok()?, extensions.to_der().ok()?);
-        let explicit = |number| Tag::ContextSpecific { constructed: true, number: TagNumber(number) };
-
-        let mut parts = Vec::<AnyRef<'_>>::from_der(presented).ok()?;
-        let signed = parts.first()?.to_der().ok()?;
-        let mut fields = Vec::<AnyRef<'_>>::from_der(&signed).ok()?;
-        fields.retain(|field| !field.header().tag().is_context_specific());
-        fields.insert(0, AnyRef::new(explicit(0), &version).ok()?);
-        fields.push(AnyRef::new(explicit(3), &extensions).ok()?);
-        let rewritten = fields.to_der().ok()?;
-        parts[0] = AnyRef::from_der(&rewritten).ok()?;
-        let certificate = parts.to_der().ok()?.into();
-        Some(Self { certificate, bodies: Some((rewritten, signed)), lacks_alt_names })
+        let version = tagged(explicit(0), &Version::V3.to_der().ok()?)?;
+        let extensions = tagged(explicit(3), &extensions.to_der().ok()?)?;
+        self.rewritten.edit(|fields| {
+            fields.retain(|field| !is_explicit(field));
+            fields.insert(0, version);
+            fields.push(extensions);
+            Some(())
+        });
+        self.lacks_alt_names = lacks_alt_names;
+        Some(())
     }
 }
 
@@ -161,29 +158,4 @@ fn common_name(certificate: &X509) -> Option<Extension> {
     };
     let extn_value = OctetString::new(SubjectAltName(vec![name]).to_der().ok()?).ok()?;
     Some(Extension { extn_id: SubjectAltName::OID, critical: false, extn_value })
-}
-
-/// A signature algorithm that verifies the signature of a rewritten certificate against the original.
-#[derive(Debug)]
-struct AsSigned<'a> {
-    inner: &'static dyn SignatureVerificationAlgorithm,
-    leaf: &'a Leaf,
-}
-
-impl SignatureVerificationAlgorithm for AsSigned<'_> {
-    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let signed = match &self.leaf.bodies {
-            Some((rewritten, signed)) if rewritten == message => signed.as_slice(),
-            _ => message,
-        };
-        self.inner.verify_signature(key, signed, signature)
-    }
-
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        self.inner.public_key_alg_id()
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.inner.signature_alg_id()
-    }
 }

@@ -1,9 +1,8 @@
 //! Finds the validity periods that a certificate depends on: its own, those of its issuers, and those of the CAs for its peers.
 
 use rustls::pki_types::CertificateDer;
-use x509_cert::der::Decode;
 
-use super::certificate::{AUTHORITIES, CHAIN, CertificateError, X509, valid_seconds};
+use super::certificate::{AUTHORITIES, CHAIN, CertificateError, parse, valid_seconds};
 use crate::protocol::reports::tls::{CertificateReport, Validity};
 
 /// Certificates of one file that have the same subject. During a renewal there are two, and either one will do.
@@ -51,7 +50,7 @@ pub fn report(
 
 fn subjects(certificates: &[CertificateDer<'_>], file: &'static str) -> Vec<Subject> {
     let mut found: Vec<Subject> = Vec::new();
-    for certificate in certificates.iter().filter_map(|der| X509::from_der(der).ok()) {
+    for certificate in certificates.iter().filter_map(parse) {
         let body = certificate.tbs_certificate();
         let name = body.subject().to_string();
         let issuer = body.issuer().to_string();

@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::Engine;
 use crate::net::Moment;
 use crate::node::actions::EngineAction;
-use crate::node::members;
 use crate::node::replica::{Replica, TransferReason};
+use crate::node::{TICK, members};
 use crate::planted::{self, Bug};
 use crate::protocol::internal::control::LeaderReport;
 use crate::topology::{Catalog, NodeName, ReplicaId, ShardId, Term};
@@ -49,8 +49,10 @@ impl Engine {
         let catalog = self.catalog.as_deref();
         let is_evicted = |node: &NodeName| catalog.and_then(|c| c.nodes.get(node)).is_some_and(|record| record.evicted);
         let (is_far, evicted) = (self.conditions.better_clocks.is_some(), is_evicted(self.peers.own()));
+        let sync_ticks = (self.conditions.sync_time.as_micros() / TICK.as_micros()) as usize;
         for replica in self.replicas.values_mut() {
             replica.sample_pulse(now);
+            replica.group_mut().set_sync_ticks(sync_ticks);
             // A vote takes a sync, so a transfer that needs the vote of this node would leave the shard without a leader. But once
             // the disk is stuck, it is worth a try: the successor may reach voters that this node does not.
             let log_hangs = self.conditions.disk_is_stuck

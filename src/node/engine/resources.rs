@@ -76,6 +76,8 @@ pub struct Conditions {
     pub better_clocks: Option<BTreeSet<NodeName>>,
     /// The round trip that timeouts allow for.
     pub round_trip: Duration,
+    /// How long a sync of this node's log takes.
+    pub sync_time: Duration,
     /// Whether CPUs are scarce. Leaders then send fewer messages, at the cost of slower replies when another node fails.
     pub is_crowded: bool,
     /// The number of replicas on the node.

@@ -223,6 +223,10 @@ impl Health {
         }
     }
 
+    pub fn expected_sync(&self) -> Duration {
+        self.syncs.expected()
+    }
+
     /// The sync time, if the disk is slow.
     pub fn slow_sync(&self) -> Option<Duration> {
         self.syncs.slow()

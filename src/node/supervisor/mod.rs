@@ -479,6 +479,7 @@ impl Supervisor {
             disk_is_stuck: self.disks.is_stuck(),
             better_clocks: self.clocks.better(self.options.clock_off_max),
             round_trip: self.clocks.farthest().allowance(),
+            sync_time: self.health.expected_sync(),
             is_crowded,
             replicas: self.replica_count(),
             memory: self.offers.reading(),

@@ -21,6 +21,9 @@ pub type SyncTotals = (u64, Duration);
 pub struct RecentSyncs {
     oldest_first: VecDeque<(Moment, SyncTotals)>,
     slow: Option<(Moment, Duration)>,
+    /// The mean of the last window that had any sync, and the time of the sync in flight.
+    mean: Duration,
+    under_way: Duration,
 }
 
 impl RecentSyncs {
@@ -33,12 +36,19 @@ impl RecentSyncs {
         let (_, before) = self.oldest_first[0];
         let (count, sum) = (totals.0.saturating_sub(before.0), totals.1.saturating_sub(before.1));
         let mean = sum / u32::try_from(count).unwrap_or(u32::MAX).max(1);
+        self.mean = if count > 0 { mean } else { self.mean };
+        self.under_way = under_way;
         // One slow sync alone is a hiccup.
         if mean > SLOW && count > 1 || mean.max(under_way) >= HANGS {
             self.slow = Some((now, mean.max(under_way)));
         }
         self.slow = self.slow.filter(|(at, _)| now.since(*at) < KEPT);
         self.slow.filter(|(at, _)| *at == now).map(|(_, took)| took)
+    }
+
+    /// How long the next sync will probably take.
+    pub fn expected(&self) -> Duration {
+        self.mean.max(self.under_way)
     }
 
     /// The sync time, if the disk is slow.

@@ -78,6 +78,8 @@ pub struct Client<B: BackendState> {
     waits_since: Option<Moment>,
     /// The size of its transaction when last measured.
     pub(crate) transaction_bytes: usize,
+    /// Whether it is counted among the clients that watch keys.
+    pub(crate) is_watching: bool,
     /// Whether it is on the list of clients with replies to send.
     pub(super) dirty: bool,
     /// Whether backpressure has stopped reading from it.
@@ -127,6 +129,7 @@ impl<B: BackendState> Client<B> {
             listed_answers: 0,
             waits_since: None,
             transaction_bytes: 0,
+            is_watching: false,
             dirty: false,
             stalled: false,
             is_paused: false,

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::subscriptions::{Listening, Tracking, TrackingMode};
 use super::transaction::Transaction;
 use crate::net::clock::Moment;
-use crate::protocol::command::{CommandId, CommandSpec};
+use crate::protocol::command::{CommandId, CommandRow, CommandSpec};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::proxy::process::{ClientView, ConnectionInfo, OrderLimit, Seat};
 use crate::topology::config::DEFAULT_USER;
@@ -315,6 +315,13 @@ impl Session {
     pub const fn note(&mut self, spec: &'static CommandSpec, now: Moment) {
         self.last_command = Some(spec);
         self.last_request = now;
+    }
+
+    /// Records the command of the request that an open transaction has just queued, if any.
+    pub fn label_queued(&mut self, command: CommandRow) {
+        if self.in_multi() {
+            self.transaction_mut().label_queued(command);
+        }
     }
 
     /// Whether the client wants a reply to the request that starts now. Call this once per request, in order;

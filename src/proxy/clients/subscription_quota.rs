@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::internal::pubsub::{SUBSCRIPTION_BYTES, TopicKind, check_channel, check_pattern, topic_bytes};
-use crate::proxy::process::ClientId;
+use crate::proxy::process::{ClientId, TopicCounts};
 
 const CLIENT_MAX: SubscriptionUsage = SubscriptionUsage { channels: 1_000_000, patterns: 10_000, bytes: 64 << 20 };
 /// The limit for all clients together. A pattern counts once here, however many clients subscribe to it.
@@ -22,6 +22,8 @@ struct SubscriptionUsage {
 #[derive(Debug, Default)]
 pub struct SubscriptionQuota {
     by_client: BTreeMap<ClientId, SubscriptionUsage>,
+    /// The number of each subscriber's channels and patterns. Tracked prefixes do not make a client a subscriber.
+    subscribers: BTreeMap<ClientId, usize>,
     total: SubscriptionUsage,
     /// The memory of the distinct channels and patterns, and with all subscriptions to them.
     topic_bytes: usize,
@@ -118,8 +120,21 @@ impl SubscriptionQuota {
     }
 
     /// Counts a subscription that begins or ends.
-    pub fn count(&mut self, client: ClientId, subscription: Subscription<'_>, begins: bool) {
+    pub fn count(&mut self, client: ClientId, subscription: Subscription<'_>, begins: bool, counts: &TopicCounts) {
+        if !subscription.is_shared {
+            counts.change_topic(subscription.kind, subscription.name, begins);
+        }
         let (own, sign) = (self.by_client.entry(client).or_default(), if begins { 1 } else { -1 });
+        if subscription.kind != TopicKind::Prefix {
+            let topics = self.subscribers.entry(client).or_default();
+            *topics = topics.saturating_add_signed(sign);
+            if *topics == usize::from(begins) {
+                counts.change_subscribers(begins);
+            }
+            if *topics == 0 {
+                self.subscribers.remove(&client);
+            }
+        }
         own.change(subscription, false, sign);
         if *own == SubscriptionUsage::default() {
             self.by_client.remove(&client);
@@ -172,10 +187,13 @@ mod tests {
 
     #[test]
     fn subscriptions_that_ended_count_for_nothing() {
-        let mut quota = SubscriptionQuota::default();
+        let (mut quota, counts) = (SubscriptionQuota::default(), TopicCounts::default());
         for (client, is_shared, begins) in [(1, false, true), (2, true, true), (1, true, false), (2, false, false)] {
-            quota.count(ClientId(client), Subscription { name: b"a*", kind: TopicKind::Pattern, is_shared }, begins);
+            let subscription = Subscription { name: b"a*", kind: TopicKind::Pattern, is_shared };
+            quota.count(ClientId(client), subscription, begins, &counts);
             assert_eq!(quota.total.patterns, usize::from(begins || is_shared));
+            assert_eq!(counts.topics(TopicKind::Pattern), quota.total.patterns as u64);
+            assert_eq!(counts.subscribers(), u64::from(begins) + u64::from(is_shared));
         }
         assert_eq!((quota.total, quota.by_client.len()), (SubscriptionUsage::default(), 0));
         assert_eq!((quota.topic_bytes, quota.memory_bytes), (0, 0));

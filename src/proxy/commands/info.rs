@@ -14,7 +14,7 @@ use crate::protocol::command::lookup;
 use crate::protocol::reports::measures::HotKey;
 use crate::protocol::reports::room::NodeRoom;
 use crate::proxy::clients::PortRole;
-use crate::proxy::process::{Behind, ClusterPresence, LISTENER_FIELDS, REASONS, ServerStats};
+use crate::proxy::process::{Behind, ClusterPresence, REASONS, ServerStats};
 use crate::topology::Level;
 
 struct Section {
@@ -178,7 +178,9 @@ fn clients(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("cluster_connections", 0);
     lines.put("maxclients", server_stats.clients_max);
     lines.put("blocked_clients", server_stats.clients_held + server_stats.clients_blocked);
-    lines.put(LISTENER_FIELDS[0], server_stats.listeners[0]);
+    lines.put("tracking_clients", server_stats.clients_tracking);
+    lines.put("pubsub_clients", server_stats.clients_subscribed);
+    lines.put("watching_clients", server_stats.clients_watching);
 }
 
 /// `total_system_memory` on a system that does not tell its memory.
@@ -272,7 +274,13 @@ fn stats(lines: &mut Lines, server_stats: &ServerStats) {
     lines.put("evicted_keys", server_stats.memory.evicted_keys);
     lines.put("keyspace_hits", server_stats.keyspace_hits);
     lines.put("keyspace_misses", server_stats.keyspace_misses);
-    LISTENER_FIELDS.into_iter().zip(server_stats.listeners).skip(1).for_each(|(field, count)| lines.put(field, count));
+    let [channels, patterns, sharded_channels, prefixes] = server_stats.topics;
+    lines.put("pubsub_channels", channels);
+    lines.put("pubsub_patterns", patterns);
+    lines.put("pubsubshard_channels", sharded_channels);
+    lines.put("tracking_total_keys", server_stats.tracked_keys);
+    lines.put("tracking_total_items", server_stats.tracked_items);
+    lines.put("tracking_total_prefixes", prefixes);
     lines.put("latest_fork_usec", 0);
     lines.put("migrate_cached_sockets", 0);
     lines.put("total_error_replies", server_stats.errors.iter().map(|(_, count)| count).sum::<u64>());

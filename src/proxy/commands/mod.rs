@@ -46,6 +46,9 @@ use crate::topology::{Level, LogTime};
 pub trait ProcessInfo {
     /// The statistics for `INFO` and `MEMORY`.
     fn server_stats(&self) -> ServerStats;
+
+    /// Reports a reply that is not sent, because the client has turned replies off.
+    fn note_muted(&self, _reply: &[u8]) {}
     /// The number of followers that are guaranteed to hold an acknowledged write: a majority minus one.
     fn replicas_acknowledging(&self) -> usize;
     fn databases(&self) -> u8;
@@ -157,6 +160,7 @@ pub fn answer(
     call.renew_reply();
     let action = call.dispatch();
     if !wanted {
+        context.process_info.note_muted(&out[start..]);
         out.truncate(start);
     }
     // Subscriptions are confirmed whatever `CLIENT REPLY` says.

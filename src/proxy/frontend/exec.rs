@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::convert::identity;
+use std::sync::Arc;
 
 use super::Frontend;
 use super::backend_features::{BackendFeatures, FeatureSet};
@@ -182,8 +183,14 @@ impl<B: BackendFeatures> Frontend<B> {
         let was_muted = self.router.core.clients[id].session.has_replies_off();
         let is_muted = Cell::new(was_muted);
         let mut skips_next = false;
+        let stats = Arc::clone(self.router.core.env.stats());
+        plan.count_shard_errors(answer, &stats.command_stats);
+        let mut commands = plan.local_commands();
         let execute = |request: &[u8], out: &mut Vec<u8>| {
-            self.execute_queued(id, request, keys, out);
+            stats.command_stats.watch(out, |out| self.execute_queued(id, request, keys, out));
+            if let Some(command) = commands.next() {
+                stats.command_stats.executed_locally(command);
+            }
             let session = &mut self.router.core.clients[id].session;
             is_muted.set(session.has_replies_off());
             // A queued `CLIENT REPLY SKIP` concerns the command after `EXEC`.

@@ -190,7 +190,7 @@ impl<B: BackendFeatures> Frontend<B> {
         core.holds.forget(id);
         self.sentinel.forget(id);
         self.peers.forget(client.reference(id));
-        core.transactions.release(client);
+        core.transactions.release(client, core.env.stats());
         let input = std::mem::take(&mut client.input);
         let mut next = client.oldest();
         while let Some(request) = next {

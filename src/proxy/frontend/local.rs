@@ -21,7 +21,7 @@ use crate::proxy::clients::{
 use crate::proxy::commands::{ConnectionAction, Context, ProcessInfo, answer, needs_views};
 use crate::proxy::features::{Messages, caller_info};
 use crate::proxy::process::{
-    ClientId, ClientRef, ClientView, INTERNAL_CLIENT, Process, ServerStats, WaitedFor, WorkerMemory,
+    ClientId, ClientRef, ClientView, INTERNAL_CLIENT, Process, ServerStats, WaitedFor, WorkerMemory, WorkerStats,
 };
 use crate::proxy::routing::{Backend, Scatter};
 use crate::topology::config::UserList;
@@ -31,6 +31,7 @@ use crate::topology::{DATABASE_NUMBERS, Level};
 /// The process information that the commands can query.
 struct ProcessView<'a, B: Backend> {
     process: &'a Process,
+    stats: &'a WorkerStats,
     backend: &'a B,
     messages: Option<&'a dyn Messages<B>>,
     memory: &'a WorkerMemory,
@@ -45,6 +46,10 @@ impl<B: Backend> ProcessInfo for ProcessView<'_, B> {
     fn server_stats(&self) -> ServerStats {
         let stats = self.backend.complete(ServerStats { keys: self.keys.clone(), ..self.process.server_stats() });
         ServerStats { accounted_bytes_peak: self.process.note_accounted(stats.accounted_bytes.unwrap_or(0)), ..stats }
+    }
+
+    fn note_muted(&self, reply: &[u8]) {
+        self.stats.command_stats.note_local(reply);
     }
 
     fn replicas_acknowledging(&self) -> usize {
@@ -197,6 +202,7 @@ impl<B: BackendFeatures> Frontend<B> {
         let wall = core.env.wall();
         let process_info = ProcessView {
             process: core.env.process(),
+            stats: core.env.stats(),
             backend: &self.router.backend,
             messages: self.features.messages().map(|it| &*it),
             memory: &core.memory,

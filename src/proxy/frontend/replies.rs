@@ -157,6 +157,7 @@ impl<B: BackendFeatures> Frontend<B> {
                 let is_aborted = is_null(answer) || answer.starts_with(b"-EXECABORT ");
                 self.router.core.env.stats().transactions_aborted.add(u64::from(is_aborted));
                 if plan.is_shards_alone() {
+                    plan.count_shard_errors(answer, &self.router.core.env.stats().command_stats);
                     return self.conclude(key, body, large);
                 }
                 if plan.is_deferred {

@@ -19,10 +19,15 @@ impl<B: BackendFeatures> Frontend<B> {
     #[inline]
     pub(super) fn handle_request(&mut self, id: ClientId, args: Args<'_>, large: Option<Bytes>) -> Acceptance {
         let is_checked = self.router.core.clients[id].session.is_checked();
-        let spec = match self.admit(id, args, is_checked) {
+        self.router.core.env.stats().command_stats.begin_request();
+        let spec = match self.router.backend.resolve(args).or_else(|error| self.resolve_unknown(id, args, error)) {
             Ok(spec) => spec,
             Err(acceptance) => return acceptance,
         };
+        if let Err(acceptance) = self.admit(id, spec, args, is_checked) {
+            self.router.core.env.stats().command_stats.turned_away(spec.row());
+            return acceptance;
+        }
         let acceptance = self.dispatch(id, spec, args, large);
         if acceptance == Acceptance::Accepted {
             self.record(id, spec, args, is_checked);
@@ -33,8 +38,13 @@ impl<B: BackendFeatures> Frontend<B> {
 
     /// Decides whether a request may run now. Most connections are not `is_checked`: they have logged in with all rights.
     #[inline(always)]
-    fn admit(&mut self, id: ClientId, args: Args<'_>, is_checked: bool) -> Result<&'static CommandSpec, Acceptance> {
-        let spec = self.router.backend.resolve(args).or_else(|error| self.resolve_unknown(id, args, error))?;
+    fn admit(
+        &mut self,
+        id: ClientId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        is_checked: bool,
+    ) -> Result<(), Acceptance> {
         if is_checked {
             self.serve_sentinel_port(id, spec, args)?;
             self.router.authorize(id, spec, args)?;
@@ -44,8 +54,7 @@ impl<B: BackendFeatures> Frontend<B> {
         self.router.check_pause(id, spec)?;
         self.router.keep_order(id, spec, args)?;
         self.router.check_overtaking(id, spec)?;
-        self.router.check_unproven(id, spec, args)?;
-        Ok(spec)
+        self.router.check_unproven(id, spec, args)
     }
 
     /// Passes an admitted request to the part that executes it.
@@ -61,8 +70,15 @@ impl<B: BackendFeatures> Frontend<B> {
         session.note(spec, self.router.core.env.now());
         let is_transactional = spec.group == CommandGroup::Transactions || session.transaction().is_some();
         match spec.queue {
-            Some(handling) => self.handle_task(id, spec, handling, args, large),
-            None if is_transactional && let Err(acceptance) = self.handle_multi(id, spec, args) => acceptance,
+            Some(handling) => {
+                let acceptance = self.handle_task(id, spec, handling, args, large);
+                self.router.core.clients[id].session.label_queued(spec.row());
+                acceptance
+            }
+            None if is_transactional && let Err(acceptance) = self.handle_multi(id, spec, args) => {
+                self.router.core.clients[id].session.label_queued(spec.row());
+                acceptance
+            }
             None => self.handle_ordinary(id, spec, args, large),
         }
     }

@@ -403,15 +403,16 @@ impl Nodes {
         self.node_stats[node.at()].up.set(0);
         let name = &self.routing.node(node).name;
         match reason {
-            LinkError::WrongCluster { .. }
-            | LinkError::WrongNode(_)
-            | LinkError::Stranger(_)
-            | LinkError::Goodbye(_)
-            | LinkError::Older(_)
+            LinkError::WrongCluster { .. } | LinkError::WrongNode(_) | LinkError::Goodbye(_) | LinkError::Older(_)
                 if !link.has_logged_refusal =>
             {
                 link.has_logged_refusal = true;
                 error!(node = %name, %reason, "node connection not used");
+            }
+            // A node that has got a new disk answers like this until the cluster has registered that.
+            LinkError::Stranger(_) if !link.has_logged_refusal => {
+                link.has_logged_refusal = true;
+                warn!(node = %name, %reason, "node connection not used");
             }
             _ if was_up && !matches!(reason, LinkError::Moved) => warn!(node = %name, %reason, "node connection lost"),
             _ => {}

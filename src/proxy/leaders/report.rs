@@ -101,7 +101,7 @@ impl Reporter<'_> {
             return false;
         }
         let (before, _) = std::mem::replace(&mut self.last.users, (self.process.access.report(self.now), self.now));
-        let listeners = self.process.sum(|it| &it.subscriptions) + self.process.sum(|it| &it.listeners[0]);
+        let listeners = self.process.sum(|it| &it.subscriptions) + self.process.sum(|it| &it.clients_tracking);
         std::mem::replace(&mut self.last.listeners, listeners) != listeners || before != self.last.users.0
     }
 

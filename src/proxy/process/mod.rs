@@ -20,6 +20,7 @@ mod server_state;
 mod slow_log;
 mod stats;
 mod subscriber_counts;
+mod topic_counts;
 
 pub use self::access::AccessControl;
 pub use self::access::audit::{AclLog, AclLogEntry, Incident, REASONS, tell_incident};
@@ -51,6 +52,7 @@ pub use self::search::cache::IndexCache;
 pub use self::search::cursors::Cursor;
 pub use self::server_state::{RedisShardOptions, ServerState};
 pub use self::slow_log::{SlowLog, SlowRequest, WaitedFor};
+pub use self::stats::CommandStats;
 pub use self::stats::load::hot_keys::SAMPLE_ONE_IN;
 pub use self::stats::load::{LOOK_EVERY, LoadMeter};
 pub use self::stats::metrics::rows::{PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES, WorkerStats};
@@ -58,6 +60,5 @@ pub use self::stats::metrics::{
     BucketCounts, CommandClass, Counter, Latencies, NodeStats, Outcome, ReadStats, ShardStats,
 };
 pub use self::stats::process::{Process, client_id_base};
-pub use self::stats::server_stats::{
-    ClientView, CommandCount, ConnectionInfo, LISTENER_FIELDS, ServerStats, address_text,
-};
+pub use self::stats::server_stats::{ClientView, CommandCount, ConnectionInfo, ServerStats, address_text};
+pub use self::topic_counts::TopicCounts;

@@ -127,20 +127,28 @@ impl SlowLog {
 impl Entry {
     /// Resolves the command and key at report time, so that workers need not do it for every entry.
     fn report(&self) -> SlowReport {
-        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
-        write_array(&mut bytes, self.args.shown().iter().map(Vec::as_slice));
-        let command = command_of(&bytes, &mut spans);
-        let key = command.and_then(|(spec, args)| spec.key_positions(args).next().map(|at| key_text(args.get(at))));
+        let (command, key) = self.args.subject.clone().unwrap_or_else(|| {
+            let mut bytes = Vec::new();
+            write_array(&mut bytes, self.args.shown().iter().map(Vec::as_slice));
+            subject_of(&bytes)
+        });
         SlowReport {
             at_ms: self.wall.get(),
             took_us: self.measure,
-            command: command.map_or("others", |(spec, _)| spec.name).to_owned(),
+            command: command.to_owned(),
             key,
             shard: self.shard.clone(),
             client: address_text(self.address),
             waited_for: self.waited_for.words().to_owned(),
         }
     }
+}
+
+/// The name of a request's command, and its first key.
+fn subject_of(request: &[u8]) -> (&'static str, Option<String>) {
+    let mut spans = Vec::new();
+    let Some((spec, args)) = command_of(request, &mut spans) else { return ("others", None) };
+    (spec.name, spec.key_positions(args).next().map(|at| key_text(args.get(at))))
 }
 
 /// A request's arguments, truncated to the limits.
@@ -151,6 +159,8 @@ struct KeptArgs {
     /// Their whole lengths.
     lengths: Vec<usize>,
     omitted: usize,
+    /// The command and its first key, if arguments were omitted. The others no longer form a valid request then.
+    subject: Option<(&'static str, Option<String>)>,
 }
 
 impl KeptArgs {
@@ -159,6 +169,7 @@ impl KeptArgs {
         self.bytes.clear();
         self.lengths.clear();
         self.omitted = args.len() - count;
+        self.subject = (self.omitted > 0).then(|| subject_of(args.bytes()));
         for arg in args.from(0).take(count) {
             self.bytes.extend_from_slice(&arg[..arg.len().min(ARG_BYTES_MAX)]);
             self.lengths.push(arg.len());
@@ -242,6 +253,30 @@ impl WaitedFor {
             Self::Pause => "the end of CLIENT PAUSE",
             Self::News => "news from the nodes",
             Self::Proxy => "the proxy itself",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::resp::request::parse_array;
+
+    #[test]
+    fn a_request_with_omitted_arguments_is_reported_with_its_command_and_first_key() {
+        for (start, count, command) in [("MSET", 32, "mset"), ("MSET", 2, "mset"), ("ZUNION 50", 50, "zunion")] {
+            let words =
+                Vec::from_iter(start.split(' ').map(str::to_owned).chain((0..count).map(|at| format!("k{at}"))));
+            let (mut bytes, mut spans, log) = (Vec::new(), Vec::new(), SlowLog::default());
+            write_array(&mut bytes, words.iter().map(String::as_bytes));
+            parse_array(&bytes, &mut spans).unwrap();
+            let (args, waited_for) = (Args::new(&bytes, &spans), WaitedFor::Log);
+            log.push(
+                SlowRequest { args, measure: 1, wall: LogTime(1), address: None, name: b"", waited_for, shard: None },
+                1,
+            );
+            let report = log.newest(1).remove(0);
+            assert_eq!((&*report.command, report.key.as_deref()), (command, Some("k0")));
         }
     }
 }

@@ -52,7 +52,7 @@ pub enum AnswerTo {
     Role(Moment),
     /// `INFO`, which gives the server's run ID.
     Identity,
-    /// `INFO server`, of which only the run ID is used.
+    /// `INFO`, of which only the run ID and the replication ID are used.
     Run,
     /// `SENTINEL MASTER`: what a sentinel knows about the leader.
     Watched,
@@ -102,6 +102,10 @@ pub struct Link {
     pub remote_id: i64,
     /// The server's unique run ID.
     pub run: Option<String>,
+    /// The server's replication ID, which its leader and all other replicas of that leader share.
+    pub history: Option<String>,
+    /// Whether it goes to the last address of a name that no longer resolves.
+    pub has_stale_address: bool,
     /// Requests to send once it is open.
     pub pending: Vec<RequestKey>,
     pub began: Moment,

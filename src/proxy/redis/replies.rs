@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::advertised::{CachedInfo, Resp3, advertise};
 use super::group::first_line;
-use super::group::roles::{ServerRole, run_of_info};
+use super::group::roles::{ServerRole, history_of_info, run_of_info};
 use super::link::{AnswerTo, Stage, Use};
 use super::pubsub::recount_subscribers;
 use super::read_order::list_answer;
@@ -119,12 +119,14 @@ impl RedisShards {
             }
             AnswerTo::Run => {
                 self.links[key].run = run_of_info(body);
+                self.links[key].history = history_of_info(body);
                 return Ok(());
             }
             AnswerTo::Identity => {
                 // A busy server refuses `INFO`, but is still the same.
                 if let Some(run) = run_of_info(body) {
                     self.links[key].run = Some(run);
+                    self.links[key].history = history_of_info(body);
                 }
                 self.servers[self.links[key].server].info = CachedInfo::of_reply(body, core.env.now());
                 advertise(&self.servers, core.env.server_state());

@@ -143,7 +143,8 @@ impl Subscriptions {
         if is_change {
             let (is_pattern, is_shared) =
                 (topic.name.0 == SubscriptionKind::Pattern, topic.clients.len() > listens.into());
-            self.quota.count(id, Subscription { name: &topic.name.1, kind: topic.name.0.into(), is_shared }, listens);
+            let subscription = Subscription { name: &topic.name.1, kind: topic.name.0.into(), is_shared };
+            self.quota.count(id, subscription, listens, &env.process().topic_counts);
             if is_shared && !is_pattern && env.server_state().redis_shards.shares_subscriptions {
                 let is_sharded = topic.name.0 == SubscriptionKind::Sharded;
                 env.process().hidden_subscribers.change(is_sharded, &topic.name.1, listens);

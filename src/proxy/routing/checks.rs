@@ -136,7 +136,6 @@ impl<B: Backend> Router<B> {
     /// Refuses a request. If it is `EXEC`, the transaction is discarded.
     pub(super) fn refuse(&mut self, id: ClientId, spec: &'static CommandSpec, error: &str) -> Acceptance {
         self.core.clients[id].session.note(spec, self.core.env.now());
-        self.core.env.stats().command_stats.refused(spec.row());
         if spec.id != CommandId::Exec {
             return self.refuse_known(id, error);
         }

@@ -23,7 +23,7 @@ use crate::topology::{Selection, Slot};
 impl<B: Backend> Router<B> {
     /// Updates the worker's total of transaction bytes with this client's current size.
     pub fn account_transaction(&mut self, id: ClientId) {
-        self.core.transactions.update(&mut self.core.clients[id]);
+        self.core.transactions.update(&mut self.core.clients[id], self.core.env.stats());
         self.backend.session_changed(&mut self.core, id);
     }
 

@@ -105,7 +105,7 @@ impl<B: Backend> Router<B> {
         }
         // A failure affects the pipeline even if the client is not told.
         let mut reply = self.core.clients.take_buffer();
-        write(&mut reply);
+        self.core.env.stats().command_stats.watch(&mut reply, write);
         self.review_local_error(id, &reply);
         if is_error(&reply) {
             self.close_instead_of_error(id, &reply, Outage::of(&reply, false).is_some());

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::net::resolver::Fallback;
 use crate::proxy::forward::RaftShards;
 use crate::proxy::frontend::{BackendFeatures, Frontend};
 use crate::proxy::leaders::Connections;
@@ -30,8 +29,8 @@ impl Upstreams {
 
 /// A backend that reaches its shards over connections that a worker opens for it.
 pub trait BackendLinks: BackendFeatures + Connections {
-    /// When the last address of a name is used although its lookup has failed.
-    const FALLBACK: Fallback;
+    /// Reports that a connection goes to the last address of a name that no longer resolves. A node's handshake always proves who it is.
+    fn address_is_stale(_frontend: &mut Frontend<Self>, _link: NodeIndex) {}
 
     /// Applies the file after it was loaded or edited.
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams);
@@ -57,8 +56,6 @@ pub trait BackendLinks: BackendFeatures + Connections {
 
 /// Large messages arrive in small frames, so this backend needs no buffer for direct reads.
 impl BackendLinks for RaftShards {
-    const FALLBACK: Fallback = Fallback::Always;
-
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         match upstreams {
             Upstreams::Seeds(nodes) => frontend.seed_nodes(nodes),
@@ -92,7 +89,9 @@ impl BackendLinks for RaftShards {
 
 /// Servers are always at the file's addresses, so the worker never has to probe one.
 impl BackendLinks for RedisShards {
-    const FALLBACK: Fallback = Fallback::WhileNameExists;
+    fn address_is_stale(frontend: &mut Frontend<Self>, link: NodeIndex) {
+        frontend.with_backend(|backend, _| backend.note_stale_address(link));
+    }
 
     fn follow(frontend: &mut Frontend<Self>, upstreams: Upstreams) {
         if let Upstreams::Redis(config) = upstreams {

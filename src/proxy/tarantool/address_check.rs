@@ -28,6 +28,10 @@ impl AddressCheck {
         Ok(())
     }
 
+    pub const fn checked(&self) -> Option<&Endpoint> {
+        self.checked.as_ref()
+    }
+
     /// Makes the heartbeats look the address up again.
     pub fn doubt(&self) {
         self.is_doubted.store(true, Relaxed);

@@ -208,8 +208,10 @@ impl<'a> Client<'a> {
         let login = Arc::clone(&self.router.routes().table);
         LinkSocket::Opening(Box::pin(async move {
             let _permit = shared.sockets.admit_link().ok_or(NO_CONNECTIONS)?;
-            let opening =
-                timeout(OPEN_MAX.max(shared.deadline), ServerConnection::open(&shared.resolver, &address, &login));
+            let opening = timeout(
+                OPEN_MAX.max(shared.deadline),
+                ServerConnection::open(&shared.resolver, &address, &login, check.checked()),
+            );
             let connection = opening.await.map_err(|_| NO_ANSWER)??;
             check.admit(connection.endpoint())?;
             Ok(LinkSocket::Open { stream: connection.into_stream(), _permit })

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::net::resolver::UNKNOWN_AT_STALE_ADDRESS;
 use crate::net::{Resolver, connect, descriptors};
 use crate::protocol::prose::os_reason;
 use crate::protocol::tarantool::features::Features;
@@ -35,16 +36,24 @@ pub struct ServerConnection {
 }
 
 impl ServerConnection {
-    /// Connects and logs in.
-    pub async fn open(resolver: &Resolver, address: &HostPort, login: &TarantoolConfig) -> Result<Self, String> {
-        let addresses = resolver.look_up(&address.to_string()).await.map_err(reason)?;
-        let mut stream = connect(&addresses).await.map_err(reason)?;
+    /// Connects and logs in. If the name no longer resolves, only the server that was `checked` last is accepted.
+    pub async fn open(
+        resolver: &Resolver,
+        address: &HostPort,
+        login: &TarantoolConfig,
+        checked: Option<&Endpoint>,
+    ) -> Result<Self, String> {
+        let resolved = resolver.look_up(&address.to_string()).await.map_err(reason)?;
+        let mut stream = connect(&resolved.addrs).await.map_err(reason)?;
         stream.set_nodelay(true).map_err(reason)?;
         descriptors::keep_alive(&stream, KEEPALIVE).map_err(reason)?;
         let mut greeting = [0; GREETING_BYTES];
         stream.read_exact(&mut greeting).await.map_err(reason)?;
         let salt = Salt::of_greeting(&greeting).ok_or(NOT_TARANTOOL)?;
         let endpoint = Endpoint { uuid: uuid_of_greeting(&greeting), address: stream.peer_addr().map_err(reason)? };
+        if resolved.is_stale && checked.is_none_or(|checked| checked.uuid != endpoint.uuid) {
+            return Err(UNKNOWN_AT_STALE_ADDRESS.to_owned());
+        }
         let mut connection =
             Self { stream, endpoint, input: Vec::new(), knows_features: knows_features(&greeting), is_stopping: false };
         connection.exchange("the login", kind::AUTH, &salt.login(login)).await?;

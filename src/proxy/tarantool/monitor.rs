@@ -124,6 +124,7 @@ impl Poller {
                 }
                 recheck_at = self.clock.now() + RECHECK_PAUSE;
             }
+            self.check.note_heartbeat(connection.endpoint());
             let info = self.await_answer(connection.info()).await;
             if connection.is_stopping() {
                 return Ok(());
@@ -137,7 +138,8 @@ impl Poller {
 
     async fn connect(&self) -> Result<(ServerConnection, Features), String> {
         let login = Arc::clone(&self.routes.borrow().table);
-        let mut connection = ServerConnection::open(&self.resolver, &self.address, &login).await?;
+        let mut connection =
+            ServerConnection::open(&self.resolver, &self.address, &login, self.check.checked()).await?;
         let features = connection.negotiate().await?;
         Ok((connection, features))
     }

@@ -22,7 +22,6 @@ use crate::cluster::admin;
 use crate::cluster::reload::follow::{Follow, Followed};
 use crate::cluster::security::ServerCertificates;
 use crate::net::listen::listen;
-use crate::net::resolver::Fallback;
 use crate::net::{Resolver, descriptors};
 use crate::protocol::prose::os_reason;
 use crate::proxy::server::client_limit::{WORKER_DESCRIPTORS, descriptors_max, within_descriptors};
@@ -60,7 +59,7 @@ impl TarantoolProxy {
             budget: BufferBudget::new(container),
             deadline: options.limits.request_deadline,
             instance: options.entropy.next_u128(),
-            resolver: Resolver::new(Fallback::WhileNameExists),
+            resolver: Resolver::default(),
             clock: options.clock.clone(),
             entropy: options.entropy.clone(),
         });

@@ -138,6 +138,6 @@ impl VolumeFile for File {
     }
 
     fn is_deleted(&self) -> bool {
-        self.metadata().is_ok_and(|about| about.nlink() == 0)
+        self.metadata().map_or_else(|error| error.kind() == io::ErrorKind::StaleNetworkFileHandle, |it| it.nlink() == 0)
     }
 }

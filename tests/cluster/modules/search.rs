@@ -2,7 +2,9 @@
 
 use redis::{Connection, Value};
 
-use crate::support::{Cluster, ConfigFile, config_text, free_ports, pontoon, printed, program, until, until_bulk, until_true};
+use crate::support::{
+    Cluster, ConfigFile, config_text, free_ports, pontoon, printed, program, until, until_bulk, until_true,
+};
 
 const CREATE: &str = "FT.CREATE items PREFIX 1 item: SCHEMA kind TAG n NUMERIC text TEXT";
 
@@ -127,7 +129,7 @@ fn a_graph_is_linked_again_after_a_kill_and_serves_hybrid_searches() {
     let search = "FT.HYBRID i SEARCH w7 VSIM @v $q KNN 2 K 1 LOAD 1 @t PARAMS 2 q 1234 \
         -> [total_results 2 results [[t w7] [t w1234]] warnings [] execution_time ";
     let await_links = |cluster: &Cluster, client: &mut Connection| {
-                // Linking runs at a low priority, so a busy machine delays it.
+        // Linking runs at a low priority, so a busy machine delays it.
         until_bulk("all vectors are linked", || {
             let counts = ["documents", "unlinked_vectors"].map(|field| indexed(cluster, field));
             converse(client, search);

@@ -147,3 +147,30 @@ fn a_dashboard_that_starts_after_an_election_has_its_graphs() {
     cluster.start_node(&killed);
     cluster.end();
 }
+
+#[test]
+fn it_starts_beside_a_broken_file_and_its_tables_leave_out_nothing_but_internal_keys() {
+    let cluster = Cluster::start(1, &[&[1]], &[]);
+    let client = &mut cluster.connect();
+    redis::cmd("EVAL").arg("return redis.call('SET', KEYS[1], 1)").arg(1).arg("k").exec(client).unwrap();
+    redis::cmd("SCRIPT").arg("LOAD").arg("return 1").exec(client).unwrap();
+    redis::cmd("CONFIG").arg("SET").arg("slowlog-log-slower-than").arg(0).exec(client).unwrap();
+    // Alike requests share a row, so these alternate.
+    for command in ["GET", "STRLEN"].repeat(13) {
+        redis::cmd(command).arg("用户  1").exec(client).unwrap();
+    }
+    await_text(&["version = 1"], || {
+        fs::read_to_string(cluster.config().with_file_name(".shards.toml.base")).unwrap_or_default()
+    });
+    fs::write(cluster.config(), "[[node").unwrap();
+    let page = Page::of_file(&cluster.config());
+    let text = until("twenty slow requests", || {
+        let text = page.ask("GET", "/", "").1;
+        let rows = text.split("SLOW REQUESTS").nth(1).map_or(0, |table| table.matches("用户  1").count());
+        if rows == 20 { Ok(text) } else { Err(text) }
+    });
+    assert!(text.contains("version 1, 1 key ") && text.contains("file-refused"), "{text}");
+    let html = exchange("GET", &page.url(&format!("/?key={}", page.key)), &[("Accept", "text/html")], "").into_body();
+    assert!(html.contains("data-title=\"keys\">1</td>"), "{html}");
+    cluster.end();
+}

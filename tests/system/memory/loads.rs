@@ -374,10 +374,11 @@ fn shift_sizes(site: &Site, random: &mut Random) -> io::Result<()> {
 fn create_bitmaps(site: &Site, random: &mut Random) -> io::Result<()> {
     let bytes = magnitude(random, MIB, site.scenario.unit_bytes());
     let (kept, mut client) = (site.scenario.data_bytes() / bytes, Client::connect(site.address())?);
-        // With hash tags, one shard after another holds all the data.
+    // With hash tags, one shard after another holds all the data.
     let has_tags = random.below(2) == 0;
     println!("  {kept} bitmaps of {bytes} bytes, with hash tags: {has_tags}");
-    let key = |number: u64| if has_tags { format!("seen:{{{}}}{number}", number / kept) } else { format!("seen:{number}") };
+    let key =
+        |number: u64| if has_tags { format!("seen:{{{}}}{number}", number / kept) } else { format!("seen:{number}") };
     for number in 0..16 * kept {
         let lines =
             [format!("DEL {}", key(number.wrapping_sub(kept))), format!("SETBIT {} {} 1", key(number), 8 * bytes - 1)];

@@ -195,6 +195,9 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
     let line = |shard: &ShardHealth<'_>| {
         let (status, is_catalog) = (shard.status, shard.is_catalog());
         let rates = (!is_catalog).then(|| facts.load.of_shard(&status.name)).flatten();
+        // As in the heading, internal keys do not count. Only a leader reports the others separately.
+        let databases = facts.gathered.leader(status.id).map(|(_, leader)| &leader.databases);
+        let keys = databases.map_or(status.keys, |all| all.iter().map(|database| database.keys).sum());
         let is_failing = rates.is_some_and(|rates| rates.errors_per_second > 0);
         ShardLine {
             name: status.name.to_string(),
@@ -213,8 +216,7 @@ fn shard_lines(facts: &ClusterFacts<'_>) -> Vec<ShardLine> {
             lag: status.replicas.iter().filter_map(|replica| replica.lag).max().unwrap_or(0),
             rates,
             cpu: status.cpu.unwrap_or_default(),
-            holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive))
-                .then_some((status.keys, status.bytes)),
+            holds: (!is_catalog && status.replicas.iter().any(|replica| replica.alive)).then_some((keys, status.bytes)),
         }
     };
     let mut lines: Vec<ShardLine> = facts.shards.iter().map(line).collect();

@@ -17,10 +17,11 @@ use crate::cli::status::groups::{self, GroupsStatus};
 use crate::cli::status::report::StatusReport;
 use crate::cluster::client::operator::Operator;
 use crate::cluster::reload::accepted::AcceptedFile;
+use crate::cluster::reload::baseline::Baseline;
 use crate::net::{Clock, Moment};
 use crate::protocol::reports::vitals::{EVENTS_MAX, SAMPLE_MS, SAMPLES_MAX, TroubleKind};
 use crate::storage::small_file::{FileRead, read_small};
-use crate::topology::{GroupsConfig, ShardsFile};
+use crate::topology::{ConfigError, GroupsConfig, ShardsFile};
 
 /// How long a snapshot is cached: slightly less than the viewers' one-second refresh interval.
 const FRESH: Duration = Duration::from_millis(900);
@@ -68,8 +69,12 @@ impl ClusterPoller {
     /// Reads the files, without contacting the cluster yet.
     pub fn new(name: &str, files: ClusterFiles) -> anyhow::Result<Self> {
         let reads = [read_small(&files.config), read_small(&files.secret_path()?)];
-        let (file, refused) = load_supported(&files, name)?;
-        let (operator, clock) = (files.operator(name)?, Clock::system());
+        let (file, refused) =
+            load_supported(&files, name).or_else(|error| match Baseline::of(&files.config).saved() {
+                Some(saved) if error.is::<ConfigError>() => Ok((ShardsFile::Cluster(saved), Some(error.to_string()))),
+                _ => Err(error),
+            })?;
+        let (operator, clock) = (operator_for(&files, name, &file)?, Clock::system());
         Ok(Self {
             files,
             clock,
@@ -172,17 +177,20 @@ impl ClusterPoller {
             Ok(loaded) => (self.file, self.refused) = loaded,
             Err(error) => self.refused = Some(error.to_string()),
         }
-        match self.files.operator(&self.operator.name) {
-            Ok(operator) => {
-                // A broken file must not weaken the access policy enforced on the nodes.
-                if !operator.keyring.load().keys.is_empty() {
-                    operator.keyring.update(|credentials| credentials.access = self.file.access());
-                }
-                self.operator = operator;
-            }
+        match operator_for(&self.files, &self.operator.name, &self.file) {
+            Ok(operator) => self.operator = operator,
             Err(error) => self.refused = Some(format!("{error:#}")),
         }
     }
+}
+
+/// A client that enforces the access policy of the file in use, which a broken file on disk must not weaken.
+fn operator_for(files: &ClusterFiles, name: &str, file: &ShardsFile) -> anyhow::Result<Operator> {
+    let operator = files.operator(name)?;
+    if !operator.keyring.load().keys.is_empty() {
+        operator.keyring.update(|credentials| credentials.access = file.access());
+    }
+    Ok(operator)
 }
 
 /// The file in use, and why the operator's is refused.

@@ -75,6 +75,16 @@ impl TextTable {
     }
 }
 
+/// Searches ignore case.
+fn contains(name: &str, find: &str) -> bool {
+    name.to_lowercase().contains(&find.to_lowercase())
+}
+
+/// Whether a label such as `n1 (0)` is about this name.
+fn is_about(label: &str, find: &str) -> bool {
+    label.split(' ').next().is_some_and(|name| name.eq_ignore_ascii_case(find))
+}
+
 impl Overview {
     /// All tables. Shards and processes are limited to those whose name contains `find`, plus the shards on the node of that name.
     pub fn tables(&self, find: &str) -> Vec<TextTable> {
@@ -158,9 +168,9 @@ fn rate_cells(rates: Option<Rates>) -> [String; 4] {
 }
 
 fn shards(lines: &[ShardLine], find: &str, has_disk: bool) -> TextTable {
-    let is_on = |line: &ShardLine| line.replicas.split(", ").any(|replica| replica.split(' ').next() == Some(find));
-    let mut found: Vec<&ShardLine> = lines.iter().filter(|line| line.name.contains(find) || is_on(line)).collect();
-    found.compact_sort_by_key(|line| line.name != find);
+    let is_on = |line: &ShardLine| line.replicas.split(", ").any(|replica| is_about(replica, find));
+    let mut found: Vec<&ShardLine> = lines.iter().filter(|line| contains(&line.name, find) || is_on(line)).collect();
+    found.compact_sort_by_key(|line| !line.name.eq_ignore_ascii_case(find));
     let row = |line: &&ShardLine| {
         let [requests, p50, p99, errors] = rate_cells(line.rates);
         let (keys, bytes) = line.holds.map(|(keys, bytes)| (grouped(keys), size(bytes))).unwrap_or_default();
@@ -206,10 +216,12 @@ fn shards(lines: &[ShardLine], find: &str, has_disk: bool) -> TextTable {
 
 /// Lists the nodes that `find` names, those in the zone of that name, and those with a replica of that shard.
 fn placement(lines: &[PlacementLine], find: &str) -> TextTable {
-    let has_shard =
-        |line: &PlacementLine| line.leads.iter().chain(&line.follows).any(|name| name.split(' ').next() == Some(find));
-    let mut found =
-        Vec::from_iter(lines.iter().filter(|line| line.node.contains(find) || line.zone == find || has_shard(line)));
+    let has_shard = |line: &PlacementLine| line.leads.iter().chain(&line.follows).any(|name| is_about(name, find));
+    let mut found = Vec::from_iter(
+        lines
+            .iter()
+            .filter(|line| contains(&line.node, find) || line.zone.eq_ignore_ascii_case(find) || has_shard(line)),
+    );
     if found.len() > SHARDS_SHOWN {
         found.compact_sort_by_key(|line| Reverse(line.severity));
     }
@@ -229,7 +241,7 @@ fn placement(lines: &[PlacementLine], find: &str) -> TextTable {
 }
 
 fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
-    let found: Vec<&ProcessLine> = lines.iter().filter(|line| line.name.contains(find)).collect();
+    let found: Vec<&ProcessLine> = lines.iter().filter(|line| contains(&line.name, find)).collect();
     let row = |line: &&ProcessLine| {
         let ProcessLine {
             name,
@@ -267,7 +279,7 @@ fn processes(lines: &[ProcessLine], find: &str) -> TextTable {
 }
 
 fn stores(lines: &[ProcessLine], find: &str) -> TextTable {
-    let found = || lines.iter().filter(|line| line.name.contains(find)).filter_map(|line| Some((line, line.store?)));
+    let found = || lines.iter().filter(|line| contains(&line.name, find)).filter_map(|line| Some((line, line.store?)));
     let rows = found().take(SHARDS_SHOWN).map(|(line, store)| {
         let cells = [
             line.name.clone(),
@@ -371,8 +383,12 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
         [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
     };
     let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#similar"];
-    TextTable::new(("slow", "Slow requests"), columns, first(load.slow.chunk_by(are_alike).map(row)))
-        .or_else(or_unknown(load, "none"))
+    TextTable::new(
+        ("slow", "Slow requests"),
+        columns,
+        load.slow.chunk_by(are_alike).map(|alike| (Severity::Fine, row(alike))),
+    )
+    .or_else(or_unknown(load, "none"))
 }
 
 pub fn history(events: &[ClusterEvent], now_ms: u64) -> TextTable {

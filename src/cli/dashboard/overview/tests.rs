@@ -120,6 +120,14 @@ LOAD     key k?[2J 31%
 }
 
 #[test]
+fn shards_that_list_their_nodes_in_different_orders_share_one_problem() {
+    let mut gathered = cluster(2, &["n1"]);
+    gathered.catalog.as_mut().unwrap().shards.last_mut().unwrap().replicas.reverse();
+    let kinds = kinds(&gathered, &insights(&["n1"], |_, _| ()));
+    assert_eq!(kinds.iter().filter(|kind| kind.starts_with("shard-without-leader")).count(), 1, "{kinds:?}");
+}
+
+#[test]
 fn keys_and_search_indexes_are_summed_over_the_leaders() {
     let mut gathered = cluster(2, &["n1", "n2", "n3"]);
     for answer in &mut gathered.answers {

@@ -21,6 +21,9 @@ const HEIGHT: u64 = 100;
 const SPANS_MS: [u64; 4] = [KEPT_MS / 12, KEPT_MS / 4, KEPT_MS / 2, KEPT_MS];
 /// The most events that one mark's tooltip lists.
 const LISTED_MAX: usize = 5;
+/// Marks within this many units can cover each other.
+const MARK_REACH: u64 = 16;
+/// In the order in which they are drawn, so that frequent marks do not cover rare ones.
 const MARKS: [(EventMark, &str, &str); 3] = [
     (EventMark::Election, "election", "new leader"),
     (EventMark::Edit, "edit", "edit"),
@@ -139,17 +142,20 @@ pub fn section(timeline: &Timeline, now_ms: u64) -> Html {
     }
 }
 
-/// Vertical lines, one for all events of a kind that fall on the same place.
+/// Vertical lines, one for all events of a kind that fall on the same place. A tooltip also lists the events whose marks it may cover.
 fn marks(timeline: &Timeline, window: Window, now_ms: u64) -> Html {
-    let mut places: BTreeMap<(u64, &str), Vec<&ClusterEvent>> = BTreeMap::new();
+    let mut places: BTreeMap<(usize, u64), Vec<&ClusterEvent>> = BTreeMap::new();
     for event in timeline.marks.iter().filter(|event| event.at_ms >= window.from_ms) {
-        if let Some((_, class, _)) = MARKS.iter().find(|(mark, ..)| Some(*mark) == event.mark) {
-            places.entry((window.x(event.at_ms) / 2 * 2, class)).or_default().push(event);
+        if let Some(layer) = MARKS.iter().position(|(mark, ..)| Some(*mark) == event.mark) {
+            places.entry((layer, window.x(event.at_ms) / 2 * 2)).or_default().push(event);
         }
     }
+    let below = |layer, x: u64| places.range((layer, x.saturating_sub(MARK_REACH))..=(layer, x + MARK_REACH));
     html! {
-        @for ((x, class), events) in places {
-            g class={ "mark " (class) } {
+        @for (&(layer, x), own) in &places {
+            @let covered = (0..layer).rev().flat_map(|layer| below(layer, x)).flat_map(|(_, events)| events);
+            @let events = Vec::from_iter(own.iter().chain(covered));
+            g class={ "mark " (MARKS[layer].1) } {
                 title {
                     @for event in events.iter().take(LISTED_MAX) { (time(event.at_ms, now_ms)) " " (event.says) "\n" }
                     @if events.len() > LISTED_MAX { "and " (events.len() - LISTED_MAX) " more" }
@@ -209,6 +215,17 @@ mod tests {
         let graph = Graph { id: "memory", title: "Memory", lines: vec![line], unit: BYTES };
         let page = figure(&graph, &html! {}, Window { from_ms: 0, span_ms: 72_000 }, 10_000).into_string();
         assert!(page.contains("<span>4.0 MiB</span><span>2.0 MiB</span><span>0</span>"), "{page}");
+    }
+
+    #[test]
+    fn the_mark_of_an_edit_is_above_that_of_an_election_and_names_both() {
+        let mut timeline = Timeline::default();
+        for (at_ms, says, mark) in [(1000, "accepted", EventMark::Edit), (1400, "leads", EventMark::Election)] {
+            timeline.marks.push(ClusterEvent { at_ms, node: NodeName::new("n1"), says: says.into(), mark: Some(mark) });
+        }
+        let drawn = marks(&timeline, Window { from_ms: 0, span_ms: 72_000 }, 2000).into_string();
+        let (_, top) = drawn.rsplit_once("<g ").unwrap();
+        assert!(top.contains("mark edit") && top.contains("accepted\n00:00:01 leads"), "{drawn}");
     }
 
     #[test]

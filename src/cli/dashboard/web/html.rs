@@ -68,7 +68,9 @@ pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool)
     };
     let tables = overview.tables(find);
     let main = html! {
-        p #stale role="alert" hidden {}
+        p #stale.paused[is_still] role="alert" hidden[!is_still] {
+            @if is_still { "Paused at " (time(overview.at_ms, overview.at_ms)) " UTC. The cluster may have changed since." }
+        }
         main data-live=[(!is_still).then_some(&address)] {
             header {
                 h1 { (overview.heading) }
@@ -77,9 +79,9 @@ pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool)
                     @if is_still { a href=(address) { "resume" } } @else { a href={ (address) "&still" } { "pause" } }
                 }
             }
-            (answers(overview))
+            (answers(overview, is_still))
             @if overview.load.is_some() { (graphs::section(timeline, overview.at_ms)) }
-            form action="./" role="search" {
+            form #find action="./#find" role="search" {
                 input type="search" name="find" value=(find) placeholder="A shard or a node" aria-label="Find a shard or a node";
                 button { "Find" }
             }
@@ -91,20 +93,24 @@ pub fn now(overview: &Overview, timeline: &Timeline, find: &str, is_still: bool)
         }
     };
     let title = match overview.troubles.len() {
+        _ if is_still => "Paused".to_owned(),
         0 => overview.clients.word.to_owned(),
         count => format!("{}, {}", overview.clients.word, count_of(count, "trouble")),
     };
     frame(&title, "./", &head, &main)
 }
 
-/// Renders the answers to the overview's five questions.
-fn answers(overview: &Overview) -> Html {
+/// Renders the answers to the overview's five questions. A paused page does not claim that anything is fine.
+fn answers(overview: &Overview, is_still: bool) -> Html {
     let now_ms = overview.at_ms;
+    let is_unknown = |severity| is_still && severity == Severity::Fine;
+    let tone = |severity| if is_unknown(severity) { "unknown" } else { class(severity) };
     let finding = |id: &str, Finding { severity, word, says, .. }: &Finding| {
-        html! { dd id=(id) { strong class={ "word " (class(*severity)) } { (word) } " " (says) } }
+        let word = if is_unknown(*severity) { "PAUSED" } else { word };
+        html! { dd id=(id) { strong class={ "word " (tone(*severity)) } { (word) } " " (says) } }
     };
     html! {
-        dl class={ "answers " (class(overview.severity())) } {
+        dl class={ "answers " (tone(overview.severity().max(overview.clients.severity))) } {
             dt { "Clients" } (finding("clients", &overview.clients))
             dt { "Data" } (finding("data", &overview.data))
             dt { "Do" }
@@ -241,9 +247,13 @@ fn outcome(trial: &EditPreview) -> Html {
                     h2 { "What the change involves" } pre { (plan) }
                     h2 { "To apply it" }
                     @match &trial.command {
-                        Some((command, changes)) => { pre #type { (command) } p.quiet { "That changes these lines:" } pre { (changes) } }
-                        None => p { "Make the same edit in " code { "shards.toml" } ". " code { "pontoon plan" } " checks it once more." },
+                                                Some(command) => pre #type { (command) },
+                        None => p {
+                            "Make the same edit in " code { "shards.toml" } ", and set " code #version { (trial.version_lines) }
+                            " there. " code { "pontoon plan" } " checks it once more."
+                        },
                     }
+                    @if let Some(changes) = &trial.changes { p.quiet { "That changes these lines:" } pre #changes { (changes) } }
                 }
             }
         }

@@ -23,28 +23,38 @@ function follow(shown, fresh) {
   shown.append(...young.slice(old.length));
 }
 
-async function renew(main) {
+// Stale data must not be mistaken for a healthy cluster. The next update undoes all of this.
+function markStale(main, title, why) {
   const stale = document.getElementById("stale");
+  stale.textContent = `Last updated at ${main.querySelector("time").textContent}. ${why}`;
+  stale.hidden = false;
+  stale.classList.toggle("paused", title === "Paused");
+  document.title = `${title} \u00b7 Pontoon`;
+  for (const word of main.querySelectorAll(".word.fine")) word.textContent = "UNKNOWN";
+  for (const part of main.querySelectorAll(".word.fine, .answers.fine")) part.classList.replace("fine", "unknown");
+}
+
+async function renew(main) {
   try {
     const answer = await fetch(main.dataset.live, { headers: { Accept: "text/html" }, signal: AbortSignal.timeout(PATIENCE_MS) });
     if (!answer.ok) throw answer;
     const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
     follow(main, fresh.querySelector("main[data-live]"));
     document.title = fresh.title;
-    stale.hidden = true;
+        document.getElementById("stale").hidden = true;
   } catch (failure) {
-    // Stale data must not be mistaken for a healthy cluster.
     const why = failure.status === 403 ? "has a new key: open its URL again" : "does not answer";
-    stale.textContent = `Last updated at ${main.querySelector("time").textContent}. The dashboard server ${why}.`;
-    stale.hidden = false;
-    document.title = "Out of date \u00b7 Pontoon";
+    markStale(main, "Out of date", `The dashboard server ${why}.`);
   }
 }
 
 async function live(main) {
-  for (;;) {
-    await new Promise((wake) => setTimeout(wake, PAUSE_MS));
     // Poll the cluster only while the tab is visible.
+  const pauseIfHidden = () => document.hidden && markStale(main, "Paused", "Updates pause while the tab is hidden.");
+  document.addEventListener("visibilitychange", pauseIfHidden);
+  for (;;) {
+    pauseIfHidden();
+    await new Promise((wake) => setTimeout(wake, PAUSE_MS));
     while (document.hidden) await new Promise((wake) => document.addEventListener("visibilitychange", wake, { once: true }));
     await renew(main);
   }

@@ -55,9 +55,21 @@ pub struct EditPreview {
     /// The human-readable plan, or why the file would be rejected.
     #[serde(skip)]
     pub says: Result<String, String>,
-    /// The command that makes the edit, and the lines that it changes.
+    /// The command that makes the edit.
     #[serde(skip)]
-    pub command: Option<(String, String)>,
+    pub command: Option<String>,
+    /// The lines that it changes, unless they may contain passwords.
+    #[serde(skip)]
+    pub changes: Option<String>,
+    /// The `version` and `base` that an edit by hand must set too.
+    #[serde(skip)]
+    pub version_lines: String,
+}
+
+impl EditPreview {
+    fn new(plan: serde_json::Value, [before, after]: [SlotMap; 2], says: Result<String, String>) -> Self {
+        Self { plan, before, after, says, command: None, changes: None, version_lines: String::new() }
+    }
 }
 
 /// The accepted file, with its secrets redacted.
@@ -98,12 +110,15 @@ pub async fn preview_edit(cluster: &SeenCluster, edit: &ProposedEdit) -> anyhow:
         ProposedEdit::Command(line) => {
             let catalog = if let SeenCluster::Nodes(gathered, _) = cluster { gathered.catalog.as_ref() } else { None };
             let (text, command) = carried_out(line, &accepted, catalog)?;
-            let changes = without_hashes(&changed_lines(&accepted, &text));
-            (text, Some((command, changes)))
+            (text, Some(command))
         }
     };
     let file = ShardsFile::parse(&text, TRIED_FILE)?;
     check_edit(&file, TRIED_FILE)?;
+    let changes = matches!(cluster, SeenCluster::Nodes(..)).then(|| without_hashes(&changed_lines(&accepted, &text)));
+    let base = if let ShardsFile::Cluster(config) = &file { config.base } else { None };
+    let base = base.map_or_else(String::new, |base| format!(", base = {base}"));
+    let version_lines = format!("version = {}{base}", file.version());
     let trial = match (cluster, file) {
         (SeenCluster::Nodes(gathered, operator), file) => {
             let catalog = Catalog { config_text: accepted, ..catalog_of(gathered)?.clone() };
@@ -116,7 +131,7 @@ pub async fn preview_edit(cluster: &SeenCluster, edit: &ProposedEdit) -> anyhow:
             bail!("the edit has nodes, and these shards are Redis servers")
         }
     };
-    Ok(EditPreview { command, ..trial })
+    Ok(EditPreview { command, changes, version_lines, ..trial })
 }
 
 /// Applies a `pontoon reshard` command to the file. Returns the new text and the complete command.
@@ -143,7 +158,8 @@ async fn of_nodes(
     let estimate = estimate_plan(operator, gathered, catalog, file).await;
     let before = SlotMap::of(&accepting(catalog, file).0, &BTreeSet::new());
     let says = estimate.refusal().map_or_else(|| Ok(estimate.text()), Err);
-    Ok(EditPreview { plan: serde_json::to_value(&estimate)?, after: before.arrived(), before, says, command: None })
+    let after = before.arrived();
+    Ok(EditPreview::new(serde_json::to_value(&estimate)?, [before, after], says))
 }
 
 fn redis_file(text: &str) -> anyhow::Result<GroupsConfig> {
@@ -155,7 +171,7 @@ fn redis_file(text: &str) -> anyhow::Result<GroupsConfig> {
 
 fn of_redis(current: &GroupsConfig, file: &GroupsConfig) -> anyhow::Result<EditPreview> {
     let plan = GroupsPlan::of(file, Some(current));
-    let [before, after] = [current, file].map(|config| SlotMap::of_redis(config, |_| false));
+    let maps = [current, file].map(|config| SlotMap::of_redis(config, |_| false));
     let says = plan.refused.clone().map_or_else(|| Ok(plan.text.clone()), Err);
-    Ok(EditPreview { plan: serde_json::to_value(&plan)?, before, after, says, command: None })
+    Ok(EditPreview::new(serde_json::to_value(&plan)?, maps, says))
 }

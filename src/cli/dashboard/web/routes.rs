@@ -1,5 +1,6 @@
 //! The dashboard's HTTP routes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +28,9 @@ use crate::topology::config::{FILE_BYTES_MAX, text_of};
 
 /// Form encoding can turn one byte into six: a newline is sent as CR LF, and both are percent-encoded.
 const FORM_BYTES_MAX: usize = 6 * FILE_BYTES_MAX;
+
+/// The number of submitted files that are kept for the browser's history.
+const DRAFTS_MAX: usize = 16;
 
 const KEY_NEEDED: &str = "403: this dashboard needs its access key. Open the link that `pontoon dashboard` printed when it started, which ends \
     in ?key=KEY. The key is new at each start, unless --key names a file with it.\n";
@@ -58,11 +62,13 @@ pub struct Site {
     /// A request that arrives during a poll waits for that poll's result.
     poller: Mutex<ClusterPoller>,
     manual: Manual,
+    /// The last submitted files, by their hashes. A browser cannot go back to the answer to a `POST`, so that redirects to a `GET`.
+    drafts: Mutex<VecDeque<(String, String)>>,
 }
 
 impl Site {
     pub fn new(gate: DashboardAuth, poller: ClusterPoller, manual: Manual) -> Self {
-        Self { gate, poller: Mutex::new(poller), manual }
+        Self { gate, poller: Mutex::new(poller), manual, drafts: Mutex::default() }
     }
 
     /// Authenticates a request and routes it.
@@ -114,7 +120,10 @@ impl Site {
                 }
             }
             "/edit" => {
-                self.edit(field(query, "command").filter(|it| !it.trim().is_empty()).map(ProposedEdit::Command)).await
+                let wanted = field(query, "draft");
+                let draft = self.drafts.lock().await.iter().find(|(name, _)| Some(name) == wanted.as_ref()).cloned();
+                let command = field(query, "command").filter(|it| !it.trim().is_empty());
+                self.edit(draft.map(|(_, text)| ProposedEdit::Text(text)).or(command.map(ProposedEdit::Command))).await
             }
             "/api/cluster" => data(StatusCode::OK, &self.look().await.overview),
             "/api/graphs" => data(StatusCode::OK, &*self.look_back().await.1),
@@ -152,9 +161,7 @@ impl Site {
         };
         if is_form {
             // Browsers send all line endings as CR LF.
-            return self
-                .edit(Some(ProposedEdit::Text(field(&body, "file").unwrap_or_default().replace("\r\n", "\n"))))
-                .await;
+            return self.keep_draft(field(&body, "file").unwrap_or_default().replace("\r\n", "\n")).await;
         }
         let tried = match text_of(&body, preview::TRIED_FILE) {
             Ok(text) => preview::preview_edit(&self.look().await.cluster, &ProposedEdit::Text(text.to_owned())).await,
@@ -164,6 +171,17 @@ impl Site {
             Ok(trial) => data(StatusCode::OK, &trial),
             Err(error) => data(StatusCode::BAD_REQUEST, &json!({ "error": format!("{error:#}") })),
         }
+    }
+
+    async fn keep_draft(&self, text: String) -> HttpAnswer {
+        let name = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(text.as_bytes()));
+        let location = HeaderValue::try_from(format!("edit?draft={name}")).expect("it is ASCII");
+        let mut drafts = self.drafts.lock().await;
+        drafts.push_front((name, text));
+        drafts.truncate(DRAFTS_MAX);
+        let mut redirect = answer(StatusCode::SEE_OTHER, TEXT, "");
+        redirect.headers_mut().insert(header::LOCATION, location);
+        redirect
     }
 
     async fn edit(&self, edit: Option<ProposedEdit>) -> HttpAnswer {

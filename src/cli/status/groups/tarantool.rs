@@ -84,7 +84,7 @@ pub async fn look_at(share: GroupShare, addresses: Vec<HostPort>, login: Arc<Tar
 }
 
 async fn ask(address: HostPort, login: Arc<TarantoolConfig>) -> Heartbeat {
-    let info = async { ServerConnection::open(&Resolver::default(), &address, &login).await?.info().await };
+    let info = async { ServerConnection::open(&Resolver::default(), &address, &login, None).await?.info().await };
     match timeout(ANSWER_MAX, info).await {
         Ok(answer) => answer.map_or_else(Heartbeat::Silent, Heartbeat::Answered),
         Err(_) => Heartbeat::Silent(NO_ANSWER.to_owned()),

@@ -1,7 +1,7 @@
 //! Load measurements for operators: request rates, hot keys, big keys and slow requests. Proxies send them to the catalog's nodes, where
 //! operators query them. They need no quorum and drive no decisions.
 //!
-//! Keys are reported as text, escaped to printable ASCII and truncated to [`KEY_CHARS_MAX`].
+//! Keys are reported as text, escaped where they are not printable, and truncated to [`KEY_CHARS_MAX`] bytes.
 
 use std::collections::BTreeMap;
 
@@ -130,12 +130,22 @@ impl LoadReport {
     }
 }
 
-/// Formats a key for reports: bytes are escaped as in a Rust string, and a truncated key ends in `...`.
+/// Whether a character shows as itself. That excludes controls, invisible ones such as direction marks, and the backslash of escapes.
+fn is_printable(character: char) -> bool {
+        let is_invisible = matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}');
+    !character.is_control() && !is_invisible && character != '\\'
+}
+
+/// Formats a key for reports: printable UTF-8 stays as it is, other bytes are escaped as in a Rust string, and a truncated key ends in `...`.
 pub fn key_text(key: &[u8]) -> String {
     const CUT: &str = "...";
     let (mut text, mut cut_at) = (String::new(), 0);
-    for &byte in key {
-        text.extend(byte.escape_ascii().map(char::from));
+    let escaped = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    let shown = |it: char| if is_printable(it) { it.to_string() } else { escaped(it.to_string().as_bytes()) };
+    let chunks = key[..key.len().min(2 * KEY_CHARS_MAX)].utf8_chunks();
+    for piece in chunks.flat_map(|it| it.valid().chars().map(shown).chain(it.invalid().chunks(1).map(escaped))) {
+        text.push_str(&piece);
         if text.len() > KEY_CHARS_MAX {
             return text[..cut_at].to_owned() + CUT;
         }
@@ -153,6 +163,11 @@ mod tests {
     #[test]
     fn any_key_is_short_printable_text() {
         assert_eq!(key_text(b"a b\\\r\n\x1b[2J\xff"), r"a b\\\r\n\x1b[2J\xff");
+        for typed in ["用户:1", "a  b", "it's \"हिन्दी\""] {
+            assert_eq!(key_text(typed.as_bytes()), typed);
+        }
+        assert_eq!(key_text("\u{202e}\u{9b}".as_bytes()), r"\xe2\x80\xae\xc2\x9b");
+        assert_eq!(key_text("用".repeat(50).as_bytes()), "用".repeat(41) + "...");
         assert_eq!(key_text(&[b'k'; 128]), "k".repeat(128));
         assert_eq!(key_text(&[b'k'; 129]), "k".repeat(125) + "...");
         assert_eq!(key_text(&[0; 1000]), r"\x00".repeat(31) + "...", "no escape is cut");

@@ -45,6 +45,20 @@ pub struct CertificateReport {
     /// The validity of the certificate itself, then of those that it depends on. Releases up to 0.2 report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub periods: Vec<Validity>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfit_authorities: Vec<UnfitAuthority>,
+}
+
+/// A certificate of `ca.crt` that cannot vouch for clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnfitAuthority {
+    /// Its position in the file, from 1.
+    pub number: usize,
+    pub subject: Option<String>,
+    /// The predicate of a sentence about it.
+    pub why: String,
+    /// When it becomes valid, in Unix seconds, if nothing else is wrong with it.
+    pub until: Option<u64>,
 }
 
 /// One certificate's validity period, in Unix seconds.
@@ -115,7 +129,16 @@ impl TlsReport {
 impl CertificateReport {
     pub fn new(periods: Vec<Validity>, has_authority: bool) -> Self {
         let end = periods.iter().map(|period| period.until).min().unwrap_or_default();
-        Self { expires: date(end), expires_unix_seconds: end, has_authority, periods }
+        Self { expires: date(end), expires_unix_seconds: end, has_authority, periods, unfit_authorities: Vec::new() }
+    }
+
+    /// A sentence for each certificate of `ca.crt` that cannot vouch for clients at this time.
+    pub fn unfit_lines(&self, now_unix_seconds: u64) -> impl Iterator<Item = String> {
+        let unfit = self.unfit_authorities.iter().filter(move |it| it.until.is_none_or(|end| now_unix_seconds < end));
+        unfit.map(|UnfitAuthority { number, subject, why, .. }| {
+            let subject = subject.as_ref().map_or_else(String::new, |subject| format!(" ({subject})"));
+            format!("certificate {number} of ca.crt{subject} cannot vouch for clients, because it {why}")
+        })
     }
 
     /// Why clients reject the certificate at this time, if they do.

@@ -36,7 +36,7 @@ enum Stage {
 }
 
 impl CatchUpGrowth {
-        /// `is_at_risk` tells whether the replica catches up while its node is short and above its limit. Returns whether it has just become
+    /// `is_at_risk` tells whether the replica catches up while its node is short and above its limit. Returns whether it has just become
     /// excessive.
     pub fn observe(&mut self, data_bytes: u64, is_at_risk: bool, now: Moment) -> bool {
         self.0 = match self.0 {

@@ -27,7 +27,7 @@ pub(in crate::node) fn catches_up(replica: &Replica) -> bool {
 pub(super) fn has_memory_for(replica: &mut Replica, part: &Part<'_>, turn: &mut Turn<'_>) -> bool {
     let data_bytes = replica.log.machine().bytes() + replica.index_bytes();
     let uncounted_bytes = data_bytes.saturating_sub(replica.share.accounted_bytes());
-        let memory = replica.admission.memory();
+    let memory = replica.admission.memory();
     if memory.is_short() {
         let data_room = memory.admissible_bytes().unwrap_or(0).saturating_sub(uncounted_bytes);
         watch_growth(replica, data_bytes, Some(data_room), turn.now);
@@ -54,7 +54,7 @@ impl Replica {
     /// Requests a snapshot once the entries that the replica has missed would take its node further beyond its limit (M28).
     /// `data_room` is what the node may still add, if it is short of memory.
     pub(in crate::node::replica) fn limit_catch_up(&mut self, data_room: Option<u64>, now: Moment) {
-                let is_behind = self.group().lacks_committed() || !self.log.backlog().is_empty() && catches_up(self);
+        let is_behind = self.group().lacks_committed() || !self.log.backlog().is_empty() && catches_up(self);
         if self.snapshots.turn.is_engaged() {
             self.snapshots.turn.tick(is_behind, self.log.backlog().is_on_fork(), self.share.accounted_bytes(), now);
         }

@@ -326,7 +326,7 @@ impl Replica {
         EntryOutcome::Reply
     }
 
-        /// Whether it can do without its state, because a snapshot at `index` is arriving. A replica whose log ends before that committed
+    /// Whether it can do without its state, because a snapshot at `index` is arriving. A replica whose log ends before that committed
     /// index can, since it could not be elected anyway. So can one that lacks the memory to apply its log (M32).
     /// A replica that is rebuilt after a divergence has a current log, and so needs room for two copies. So does one
     /// with a poison entry.

@@ -75,9 +75,13 @@ impl StoreDir {
     /// A missing file of a store that the shard has open.
     pub fn missing(&self, shard: ShardId) -> Option<PathBuf> {
         let is_open = |store: &Option<Weak<ReplicaStore>>| store.as_ref().is_some_and(|it| it.strong_count() > 0);
-        let used = lock(&self.used);
-        let mut open = used.range((shard, 0)..=(shard, u64::MAX)).filter(|(_, store)| is_open(store));
-        open.find_map(|((_, number), _)| self.factory.missing_file(&self.path(shard, *number)))
+        // The lock is not held while the disk answers.
+        let open: Vec<u64> = {
+            let used = lock(&self.used);
+            let open = used.range((shard, 0)..=(shard, u64::MAX)).filter(|(_, store)| is_open(store));
+            open.map(|((_, number), _)| *number).collect()
+        };
+        open.into_iter().find_map(|number| self.factory.missing_file(&self.path(shard, number)))
     }
 
     pub fn remove(&self, shard: ShardId, number: u64) -> Result<(), StorageError> {

@@ -88,7 +88,7 @@ pub async fn connect(
     key: Option<&LinkKey>,
 ) -> io::Result<(Arc<Stream>, Welcome, Vec<u8>)> {
     let names = shared.borrow().names.clone();
-    let found = names.look_up(addr).await?;
+    let found = names.look_up(addr).await?.addrs;
     let stream = tokio::time::timeout(CONNECT_MAX, crate::net::connect(&found)).await??;
     descriptors::limit_silence(&stream, UNACKNOWLEDGED_MAX)?;
     let (peer, stream) = (stream.peer_addr().ok(), shared.borrow().threads.adopt(stream)?);

@@ -91,9 +91,11 @@ impl Server {
                 let reading =
                     gauge.read(node.supervisor().memory().plan(), node.supervisor().memory_used_bytes(), ticked_at);
                 node.supervisor_mut().memory_has(reading);
+                if let Some(missing) = files.take_result() {
+                    node.supervisor_mut().disks_mut().set_missing_file(missing);
+                }
                 if (ticked + passed) / FILE_CHECK_TICKS != ticked / FILE_CHECK_TICKS {
-                    let missed = node.data().missing_file(node.supervisor().views().replicas());
-                    node.supervisor_mut().disks_mut().set_missing_file(files.confirm(missed));
+                    files.begin(node.data(), node.supervisor().views().replicas());
                     confirm_copy(node);
                 }
                 is_stirred = self.tick(node, (ticked, passed), pressure.is_short(), ticked_at)

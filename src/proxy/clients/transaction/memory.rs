@@ -4,7 +4,7 @@ use super::{ITEM_BYTES, Transaction};
 use crate::protocol::errors;
 use crate::proxy::clients::client::Client;
 use crate::proxy::clients::core::BackendState;
-use crate::proxy::process::WorkerLimits;
+use crate::proxy::process::{WorkerLimits, WorkerStats};
 
 /// The total size of all transactions of a worker's clients.
 #[derive(Debug, Default)]
@@ -15,14 +15,17 @@ impl TransactionMemory {
         self.0
     }
 
-    /// Updates the total with a client's current size.
-    pub(crate) fn update<B: BackendState>(&mut self, client: &mut Client<B>) {
-        let bytes = client.session.transaction().map_or(0, Transaction::bytes);
+    /// Updates the total with a client's current size, and the number of clients that watch keys.
+    pub(crate) fn update<B: BackendState>(&mut self, client: &mut Client<B>, stats: &WorkerStats) {
+        let transaction = client.session.transaction();
+        let bytes = transaction.map_or(0, Transaction::bytes);
+        set_watching(client, transaction.is_some_and(Transaction::watches), stats);
         self.0 = self.0 - std::mem::replace(&mut client.transaction_bytes, bytes) + bytes;
     }
 
-    /// Removes a disconnecting client from the total.
-    pub(crate) const fn release<B: BackendState>(&mut self, client: &Client<B>) {
+    /// Removes a disconnecting client from both.
+    pub(crate) fn release<B: BackendState>(&mut self, client: &mut Client<B>, stats: &WorkerStats) {
+        set_watching(client, false, stats);
         self.0 -= client.transaction_bytes;
     }
 
@@ -39,4 +42,9 @@ impl TransactionMemory {
         }
         (self.0 + bytes > limits.transactions_bytes_max).then(|| errors::TRANSACTIONS_FULL.to_owned())
     }
+}
+
+fn set_watching<B: BackendState>(client: &mut Client<B>, is_watching: bool, stats: &WorkerStats) {
+    let was_watching = std::mem::replace(&mut client.is_watching, is_watching);
+    stats.clients_watching.set(stats.clients_watching.get() + u64::from(is_watching) - u64::from(was_watching));
 }

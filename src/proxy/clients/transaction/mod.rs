@@ -6,6 +6,7 @@
 //!
 //! Invariants: a broken transaction (one whose `EXEC` will abort) holds no requests; a transaction is never sent after a failed `WATCH`.
 
+mod failures;
 pub mod memory;
 mod messages;
 
@@ -17,7 +18,8 @@ use std::sync::Arc;
 
 use super::session::Session;
 use crate::protocol::command::{
-    Category, CommandError, CommandGroup, CommandId, CommandSpec, Flag, Route, resolve, resolve_with_foreign,
+    Category, CommandError, CommandGroup, CommandId, CommandRow, CommandSpec, Flag, Route, resolve,
+    resolve_with_foreign,
 };
 use crate::protocol::internal::transaction::{put, put_select};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -170,6 +172,8 @@ pub struct ReplyPlan {
     /// For each request, its range in `bytes`, or `None` if the shard answers it. Empty if the shard answers all of them.
     locations: Vec<Option<Range<u32>>>,
     bytes: Vec<u8>,
+    /// The command of each request, for the statistics.
+    commands: Vec<CommandRow>,
     /// Whether the transaction changes libraries or flushes scripts.
     pub(crate) changes_registry: bool,
     /// Whether its client's later requests are accepted before its connection commands have run.

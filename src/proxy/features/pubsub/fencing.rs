@@ -13,8 +13,7 @@ use crate::proxy::process::{NodeIndex, WorkerStats};
 use crate::proxy::routing::ShardMap;
 
 fn has_tracking_clients(worker: &WorkerStats) -> bool {
-    let [tracking_clients, ..] = &worker.listeners;
-    tracking_clients.get() > 0 && !planted::is(Bug::MessagesUnfenced)
+    worker.clients_tracking.get() > 0 && !planted::is(Bug::MessagesUnfenced)
 }
 
 impl PubSub {

@@ -93,10 +93,10 @@ impl PubSub {
     /// Updates the gauges for `INFO` and the metrics.
     fn report(&self, stats: &WorkerStats) {
         let (topics, (keys, items)) = (self.subscriptions.topics(), self.tracked.size());
-        let [channels, patterns, sharded, prefixes, ..] = TopicKind::ALL.map(|kind| topics.all(kind).len());
+        let [channels, patterns, sharded] = TopicKind::SUBSCRIBED.map(|kind| topics.all(kind).len());
         let trackers = topics.listener_count(TopicKind::Reads) + topics.listener_count(TopicKind::Prefix);
-        let counts = [trackers, channels, patterns, sharded, keys, items, prefixes];
-        stats.listeners.iter().zip(counts).for_each(|(counter, count)| counter.set(count as u64));
+        stats.clients_tracking.set(trackers as u64);
+        stats.tracked_items.set(items as u64);
         stats.subscriptions.set((channels + patterns + sharded) as u64);
         stats.tracked_keys.set(keys as u64);
     }
@@ -115,7 +115,7 @@ impl PubSub {
 
     fn edit_topics(&mut self, router: &mut Router, id: ClientId, edit: impl FnOnce(&mut Subscriber<'_>, &mut Session)) {
         let links = &mut router.backend.nodes.links;
-        edit(&mut self.subscriptions.of(id, links, router.core.env.now()), &mut router.core.clients[id].session);
+        edit(&mut self.subscriptions.of(id, links, &router.core.env), &mut router.core.clients[id].session);
         self.report(router.core.env.stats());
         router.core.memory.set_listener_bytes(self.listener_bytes());
     }
@@ -339,11 +339,7 @@ impl PubSub {
         let changes = parameters.changes();
         if self.parameters_seen.replace(changes) != Some(changes) {
             self.tracked_keys_max = parameters.value("tracking-table-max-keys").parse().ok().filter(|max| *max > 0);
-            self.subscriptions.set_event_classes(
-                parameters.value("notify-keyspace-events"),
-                links,
-                router.core.env.now(),
-            );
+            self.subscriptions.set_event_classes(parameters.value("notify-keyspace-events"), links, &router.core.env);
         }
     }
 

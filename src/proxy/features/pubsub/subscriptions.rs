@@ -21,7 +21,7 @@ use crate::proxy::clients::{
     DEFAULT_EVENTS, Session, Subscription, SubscriptionQuota, SubscriptionRoom, TrackingMode, write_change,
 };
 use crate::proxy::leaders::Links;
-use crate::proxy::process::{COPY_BYTES_MAX, ClientId};
+use crate::proxy::process::{COPY_BYTES_MAX, ClientId, Env};
 
 /// A message of moderate size is shared too if its copies would take much memory.
 const SHARED_BYTES_MIN: usize = 1 << 10;
@@ -45,7 +45,7 @@ pub struct Subscriber<'a> {
     all: &'a mut Subscriptions,
     id: ClientId,
     hubs: HubBroadcast<'a>,
-    now: Moment,
+    env: &'a Env,
 }
 
 impl Subscriber<'_> {
@@ -89,14 +89,14 @@ impl Subscriber<'_> {
     fn set_topic(&mut self, kind: TopicKind, name: &[u8], listens: bool) {
         let (id, topics) = (self.id, &mut self.all.topics);
         match (topics.has(kind, name, id), listens) {
-            (false, true) => topics.insert(kind, name, id, self.now),
+            (false, true) => topics.insert(kind, name, id, self.env.now()),
             (true, false) => topics.remove(kind, name, id),
             _ => return,
         }
         let clients = topics.listeners(kind, name).map_or(0, |clients| clients.len() as u32);
         if kind.has_names() {
             let is_shared = clients > u32::from(listens);
-            self.all.quota.count(id, Subscription { name, kind, is_shared }, listens);
+            self.all.quota.count(id, Subscription { name, kind, is_shared }, listens, &self.env.process().topic_counts);
         }
         self.hubs.send(ToHub::Topic { kind, name, clients });
     }
@@ -155,15 +155,15 @@ impl Subscriptions {
         self.quota.admit(id, new, SubscriptionRoom { free_bytes, node_bytes })
     }
 
-    pub const fn of<'a>(&'a mut self, id: ClientId, links: &'a mut Links, now: Moment) -> Subscriber<'a> {
-        Subscriber { all: self, id, hubs: HubBroadcast::new(links), now }
+    pub const fn of<'a>(&'a mut self, id: ClientId, links: &'a mut Links, env: &'a Env) -> Subscriber<'a> {
+        Subscriber { all: self, id, hubs: HubBroadcast::new(links), env }
     }
 
     /// Applies a new value of `notify-keyspace-events`.
-    pub fn set_event_classes(&mut self, classes: String, links: &mut Links, now: Moment) {
+    pub fn set_event_classes(&mut self, classes: String, links: &mut Links, env: &Env) {
         self.event_classes = classes;
         let of_patterns = self.topics.all(TopicKind::Pattern).flat_map(|(_, clients)| clients.keys().copied());
-        of_patterns.collect::<Vec<_>>().into_iter().for_each(|id| self.of(id, links, now).review_events());
+        of_patterns.collect::<Vec<_>>().into_iter().for_each(|id| self.of(id, links, env).review_events());
     }
 
     /// The event classes to deliver, and the prefix that patterns need to receive them.

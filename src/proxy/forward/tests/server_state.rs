@@ -132,3 +132,52 @@ fn nodes_hear_who_a_proxy_is_and_what_is_wrong_with_its_file_as_long_as_it_is() 
     run_deferred(&mut w);
     assert!((0..3).all(|node| trouble(&w, node).is_none()));
 }
+
+#[test]
+fn errors_count_for_their_commands_in_transactions_and_where_the_proxy_answers() {
+    let mut w = World::new();
+    let (c, key) = (w.client(), key_of(0, 1));
+    for has_local in [false, true] {
+        w.send(c, &["MULTI"]);
+        w.send(c, &["SET", &key, "-1"]);
+        if has_local {
+            w.send(c, &["CLIENT", "SETNAME", "a b"]);
+        }
+        w.send(c, &["LPUSH", &key, "1"]);
+        w.send(c, &["EXEC"]);
+        let got = w.take(0);
+        w.reply(0, &got, 11, "*2\r\n+OK\r\n-WRONGTYPE no\r\n");
+    }
+    for request in [&["SELECT", "x"][..], &["EXEC"], &["CLIENT", "REPLY", "SKIP"], &["SELECT", "y"]] {
+        w.send(c, request);
+    }
+    w.read(c);
+    w.send(c, &["INFO", "commandstats", "errorstats"]);
+    let info = w.await_reply(c);
+    for (command, failed) in [("set", 0), ("lpush", 2), ("client|setname", 1), ("select", 2), ("exec", 1)] {
+        let line = info.lines().find(|line| line.starts_with(&format!("cmdstat_{command}:"))).unwrap();
+        assert!(line.ends_with(&format!("rejected_calls=0,failed_calls={failed}")), "{line}");
+    }
+    assert!(info.contains("errorstat_ERR:count=4\r\nerrorstat_WRONGTYPE:count=2\r\n"), "{info}");
+}
+
+#[test]
+fn a_client_counts_as_watching_until_it_unwatches_or_leaves() {
+    let mut w = World::new();
+    let (clients, observer) = ([w.client(), w.client()], w.client());
+    for c in clients {
+        w.read_at_leaders(c);
+        w.send(c, &["WATCH", &key_of(0, 1)]);
+        let got = w.take(0);
+        w.reply(0, &got, 11, "*1\r\n:7\r\n");
+    }
+    let expect = |w: &mut World, count: usize| {
+        w.send(observer, &["INFO", "clients"]);
+        assert!(w.read(observer).contains(&format!("\r\nwatching_clients:{count}\r\n")));
+    };
+    expect(&mut w, 2);
+    w.send(clients[0], &["UNWATCH"]);
+    expect(&mut w, 1);
+    w.frontend.close_client(clients[1]);
+    expect(&mut w, 0);
+}

@@ -57,6 +57,8 @@ pub struct CommandStats {
     errors: Mutex<BTreeMap<String, u64>>,
     /// Errors caused by the cluster rather than the client.
     failures: [Counter; FAILURE_CODES.len()],
+    /// One if the proxy has itself answered the current request with an error, and that is not counted for its command yet.
+    has_local_error: Counter,
 }
 
 #[derive(Debug)]
@@ -77,14 +79,52 @@ impl Default for CommandStats {
         // Zeroed pages take no memory until they are written, and most commands are never used.
         // SAFETY: the rows hold only atomic integers.
         let commands = unsafe { Box::new_zeroed_slice(CommandRow::COUNT).assume_init() };
-        Self { commands, errors: Mutex::default(), failures: Default::default() }
+        Self { commands, errors: Mutex::default(), failures: Default::default(), has_local_error: Counter::default() }
     }
 }
 
 impl CommandStats {
+    /// Forgets an error that belongs to no command, such as a protocol error.
+    #[inline]
+    pub fn begin_request(&self) {
+        self.has_local_error.set(0);
+    }
+
+    /// Counts a call, which has failed if the proxy has answered it with an error.
     #[inline]
     pub fn called(&self, command: CommandRow) {
         self.commands[command.number()].calls.add(1);
+        self.executed_locally(command);
+    }
+
+    /// Counts the error, if any, with which the proxy has just answered a call.
+    #[inline]
+    pub fn executed_locally(&self, command: CommandRow) {
+        if self.take_local_error() {
+            self.commands[command.number()].failed.add(1);
+        }
+    }
+
+    /// Counts a request that was not executed as rejected, if the proxy has answered it with an error.
+    pub fn turned_away(&self, command: CommandRow) {
+        if self.take_local_error() {
+            self.refused(command);
+        }
+    }
+
+    #[inline]
+    fn take_local_error(&self) -> bool {
+        let has_error = self.has_local_error.get() != 0;
+        if has_error {
+            self.has_local_error.set(0);
+        }
+        has_error
+    }
+
+    /// Counts the error of a command in a transaction.
+    pub fn failed_in_transaction(&self, command: CommandRow, reply: &[u8]) {
+        self.commands[command.number()].failed.add(1);
+        self.note_error(reply);
     }
 
     /// Counts a request that failed to resolve.
@@ -94,8 +134,7 @@ impl CommandStats {
         }
     }
 
-    /// Counts a request that was refused before execution.
-    pub fn refused(&self, command: CommandRow) {
+    fn refused(&self, command: CommandRow) {
         self.commands[command.number()].rejected.add(1);
     }
 
@@ -153,8 +192,14 @@ impl CommandStats {
     pub fn watch(&self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         write(out);
-        if is_error(&out[start..]) {
-            self.note_error(&out[start..]);
+        self.note_local(&out[start..]);
+    }
+
+    /// Counts a reply that needs no shard if it is an error, even if the client has turned replies off.
+    pub fn note_local(&self, reply: &[u8]) {
+        if is_error(reply) {
+            self.note_error(reply);
+            self.has_local_error.set(1);
         }
     }
 

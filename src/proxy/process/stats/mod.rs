@@ -5,3 +5,4 @@ pub mod load;
 pub mod metrics;
 pub mod process;
 pub mod server_stats;
+pub use self::command_stats::CommandStats;

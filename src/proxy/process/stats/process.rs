@@ -17,6 +17,7 @@ use crate::cluster::reload::proposal::{FileProblem, FileTrouble};
 use crate::net::tls::Keyring;
 use crate::net::usage::{processor_seconds, resident_bytes};
 use crate::net::{Clock, ExitRequest, Moment, Origin, lock};
+use crate::protocol::internal::pubsub::TopicKind;
 use crate::protocol::reports::tls::TlsReport;
 use crate::proxy::process::access::AccessControl;
 use crate::proxy::process::access::visitors::Visitors;
@@ -24,6 +25,7 @@ use crate::proxy::process::beanstalk_port::BeanstalkPort;
 use crate::proxy::process::limits::memory::ClientMemory;
 use crate::proxy::process::memcached_port::MemcachedPort;
 use crate::proxy::process::subscriber_counts::HiddenSubscribers;
+use crate::proxy::process::topic_counts::TopicCounts;
 
 /// One proxy, as all of its workers see it.
 #[derive(Debug)]
@@ -39,6 +41,7 @@ pub struct Process {
     pub without_tls: Visitors,
     pub access: AccessControl,
     pub hidden_subscribers: HiddenSubscribers,
+    pub topic_counts: TopicCounts,
     pub memcached: MemcachedPort,
     pub beanstalk: BeanstalkPort,
     /// The numbers of those ports, by protocol name.
@@ -93,6 +96,7 @@ impl Process {
             without_tls,
             access,
             hidden_subscribers: HiddenSubscribers::default(),
+            topic_counts: TopicCounts::default(),
             ready_since_ms: AtomicU64::new(0),
             memcached: MemcachedPort::default(),
             beanstalk: BeanstalkPort::default(),
@@ -192,7 +196,12 @@ impl Process {
         ServerStats {
             uptime: self.uptime(),
             clients: self.clients(),
-            listeners: std::array::from_fn(|at| self.workers.iter().map(|w| w.listeners[at].get()).sum()),
+            clients_tracking: self.sum(|w| &w.clients_tracking),
+            clients_subscribed: self.topic_counts.subscribers(),
+            clients_watching: self.sum(|w| &w.clients_watching),
+            topics: std::array::from_fn(|at| self.topic_counts.topics(TopicKind::ALL[at])),
+            tracked_keys: self.sum(|w| &w.tracked_keys),
+            tracked_items: self.sum(|w| &w.tracked_items),
             clients_held: self.sum(|w| &w.paused),
             clients_blocked: self.sum(|w| &w.clients_blocked),
             connections_received: totals.connections - base.connections,

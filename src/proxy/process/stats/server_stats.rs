@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::command_stats::LATENCY_BUCKETS;
-use super::metrics::Counter;
 use crate::protocol::reports::key_counts::DatabaseKeys;
 use crate::protocol::reports::memory::MemoryReport;
 
@@ -59,8 +58,15 @@ pub struct ServerStats {
     pub config_file: String,
     pub clients: u64,
     pub clients_max: u64,
-    /// The values of [`LISTENER_FIELDS`].
-    pub listeners: [u64; LISTENER_FIELDS.len()],
+    /// Connections that track keys, that have a subscription, and that watch keys.
+    pub clients_tracking: u64,
+    pub clients_subscribed: u64,
+    pub clients_watching: u64,
+    /// The distinct channels, patterns, sharded channels and tracked prefixes.
+    pub topics: [u64; 4],
+    /// The tracked keys, counted once per worker, and once per client.
+    pub tracked_keys: u64,
+    pub tracked_items: u64,
     /// Connections that wait for the end of `CLIENT PAUSE`.
     pub clients_held: u64,
     /// Connections that wait for an answer to a blocking command.
@@ -131,20 +137,6 @@ pub struct CommandCount {
     pub timed: super::metrics::BucketCounts,
 }
 
-/// The `INFO` fields for pub/sub and key tracking, in the order of [`ListenerCounts`].
-pub const LISTENER_FIELDS: [&str; 7] = [
-    "tracking_clients",
-    "pubsub_channels",
-    "pubsub_patterns",
-    "pubsubshard_channels",
-    "tracking_total_keys",
-    "tracking_total_items",
-    "tracking_total_prefixes",
-];
-
 pub fn address_text(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "unknown:0".to_owned(), |address| address.to_string())
 }
-
-/// What one worker adds to each of [`LISTENER_FIELDS`].
-pub type ListenerCounts = [Counter; LISTENER_FIELDS.len()];

@@ -4,12 +4,17 @@
 //! it reaches a different server, and no primary connection opens to a server that another shard uses. Either conflict makes the
 //! established connection [probe](super::address_probe) its address, since that one may be the outdated one.
 //!
-//! A server that reports no run ID is not checked.
+//! A replica's address may be a reader endpoint, so any replica of the same leader is accepted there. If a name no longer resolves, its
+//! last address must still have the server that was last checked, or such a replica.
+//!
+//! A server that reports no run ID is not checked, and so cannot be used while its name does not resolve.
 
 use super::probe::GRACE_PERIOD;
+use super::roles::ServerRole;
 use crate::net::Moment;
+use crate::net::resolver::UNKNOWN_AT_STALE_ADDRESS;
 use crate::proxy::leaders::LinkError;
-use crate::proxy::process::Env;
+use crate::proxy::process::{Env, NodeIndex};
 use crate::proxy::redis::link::{Stage, Use};
 use crate::proxy::redis::{Core, RedisShards};
 
@@ -56,23 +61,49 @@ impl RedisShards {
     }
 
     /// Fails if a connection in its handshake has reached the wrong server, or that cannot be told yet.
-    pub(super) fn check_identity(&mut self, key: usize, env: &Env) -> Result<(), LinkError> {
+    pub(super) fn check_identity(&mut self, key: usize, role: Option<ServerRole>, env: &Env) -> Result<(), LinkError> {
         let link = &self.links[key];
-        let Some(run) = link.run.clone() else { return Ok(()) };
         let deciding = self.in_database_zero(link.server);
+        let is_fellow_replica = role == Some(ServerRole::Replica { connected: true }) && self.shares_history(key);
+        let is_last_checked = link.run.is_some() && link.run == self.servers[deciding].checked_run;
+        if link.has_stale_address && !is_last_checked && !is_fellow_replica {
+            return Err(LinkError::Socket(UNKNOWN_AT_STALE_ADDRESS.to_owned()));
+        }
+        let Some(run) = link.run.clone() else { return Ok(()) };
         if deciding == link.server && (self.servers[deciding].lanes[0] == key || link.usage == Use::Probe) {
             return self.check_unclaimed(deciding, &run, env).map_err(LinkError::Socket);
         }
         if !self.is_connected(deciding) {
             return Err(LinkError::Socket("its server has not been checked yet".to_owned()));
         }
-        if self.run(deciding).is_some_and(|expected| expected != run) {
+        let may_differ = is_fellow_replica && self.is_replica_address(deciding);
+        if !may_differ && self.run(deciding).is_some_and(|expected| expected != run) {
             // Either the name has moved, or it resolves to several servers.
             self.servers[deciding].address.doubt();
             self.servers[deciding].address.rotate();
             return Err(LinkError::Socket("another server answers at its address".to_owned()));
         }
         Ok(())
+    }
+
+    pub(in crate::proxy) fn note_stale_address(&mut self, link: NodeIndex) {
+        if let Some(link) = self.links.get_mut(link.at()) {
+            link.has_stale_address = true;
+        }
+    }
+
+    /// Whether the server that decides what this address means is a replica.
+    pub(super) fn is_replica_address(&self, server: usize) -> bool {
+        matches!(self.servers[self.in_database_zero(server)].role, Some((ServerRole::Replica { .. }, _)))
+    }
+
+    /// Whether a connection's server has the replication ID of its group's leader, or of the server that was checked at its address.
+    fn shares_history(&self, key: usize) -> bool {
+        let link = &self.links[key];
+        let deciding = self.in_database_zero(link.server);
+        let known = self.shards[self.servers[deciding].shard].leader.into_iter().chain([deciding]);
+        let mut primaries = known.filter(|at| self.is_connected(*at)).map(|at| &self.links[self.servers[at].lanes[0]]);
+        link.history.is_some() && primaries.any(|primary| primary.history == link.history)
     }
 
     fn is_connected(&self, server: usize) -> bool {
@@ -95,14 +126,15 @@ impl RedisShards {
         Err(format!("a server of shard {} answers at its address", self.shards[self.servers[owner].shard].config.name))
     }
 
-    /// After a server has got a new primary connection, moves its other connections that still go to another server.
-    pub(super) fn follow_primary(&mut self, core: &mut Core, server: usize) {
+    /// After a server has got a new primary connection or has been promoted, moves its other connections that go to another server.
+    pub(super) fn follow_primary(&mut self, core: &mut Core, server: usize, leads: bool) {
+        self.servers[server].checked_run = self.run(server).map(str::to_owned);
         let backend = &self;
         let Some(run) = backend.run(server) else { return };
         let outdated = backend.links.select(|link| {
             link.run.as_deref().is_some_and(|other| other != run)
                 && !link.leaving
-                && backend.in_database_zero(link.server) == server
+                && (backend.in_database_zero(link.server) == server || leads && link.server == server)
         });
         for key in outdated {
             let is_silent = self.servers[self.links[key].server].silent;

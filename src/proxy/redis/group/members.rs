@@ -73,6 +73,7 @@ impl RedisShards {
             backoffs: Default::default(),
             address: AddressProbe::default(),
             rival: None,
+            checked_run: None,
             unfit_until: Moment::default(),
             trouble: None,
             stats,

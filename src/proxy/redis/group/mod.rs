@@ -107,6 +107,8 @@ pub struct Server {
     pub backoffs: [Backoff; 2],
     pub address: AddressProbe,
     pub rival: Option<identity::Rival>,
+    /// The run ID that its last primary connection has found.
+    pub checked_run: Option<String>,
     /// It gets no replica reads before this time.
     pub unfit_until: Moment,
     /// The last logged reason why it cannot be used.
@@ -352,6 +354,7 @@ impl RedisShards {
     pub(super) fn node_connected(&mut self, core: &mut Core, node: NodeIndex) {
         let Some(link) = self.links.get(node.at()).filter(|link| link.stage == Stage::Opening) else { return };
         let has_run = self.expected_run(link.server).is_some();
+        let follows = self.is_replica_address(link.server);
         let link = &mut self.links[node.at()];
         link.stage = Stage::Handshake;
         link.heard = core.env.now();
@@ -373,7 +376,9 @@ impl RedisShards {
         }
         if matches!(link.usage, Use::Shared | Use::Probe) && !link.resp3 {
             link.put_command(&["INFO"], AnswerTo::Identity);
-        } else if has_run {
+        } else if has_run && follows {
+            link.put_command(&["INFO"], AnswerTo::Run);
+        } else if has_run || server.sentinel {
             link.put_command(&["INFO", "server"], AnswerTo::Run);
         }
         self.poll(self.links[node.at()].server, node.at(), &core.env);
@@ -405,13 +410,14 @@ impl RedisShards {
         let is_new = self.links[key].stage == Stage::Handshake;
         if is_new {
             self.check_role_at_address(key, role)?;
-            self.check_identity(key, &core.env)?;
+            self.check_identity(key, role, &core.env)?;
         }
         if self.servers[at].lanes[0] != key && !self.receive_probe(core, key, role)? {
             return Ok(());
         }
-        if is_new {
-            self.follow_primary(core, at);
+        let leads = |role| matches!(role, Some(ServerRole::Leader { .. }));
+        if is_new || leads(role) && !leads(before) {
+            self.follow_primary(core, at, leads(role));
         }
         let pause = if self.shards[shard].leader.is_none() { POLL_SOON } else { POLL };
         let server = &mut self.servers[at];

@@ -62,9 +62,18 @@ impl NamedServer {
 
 /// Extracts a server's unique run ID from the reply to `INFO server`.
 pub fn run_of_info(reply: &[u8]) -> Option<String> {
+    id_of_info(reply, "run_id:")
+}
+
+/// Extracts a server's replication ID from the reply to `INFO`.
+pub fn history_of_info(reply: &[u8]) -> Option<String> {
+    id_of_info(reply, "master_replid:")
+}
+
+fn id_of_info(reply: &[u8], field: &str) -> Option<String> {
     // In RESP3, the reply is a verbatim string.
     let text = std::str::from_utf8(reply).ok().filter(|text| text.starts_with(['$', '=']))?;
-    let run = text.lines().find_map(|line| line.trim_end().strip_prefix("run_id:"))?;
+    let run = text.lines().find_map(|line| line.trim_end().strip_prefix(field))?;
     // Zeros identify no server.
     Some(run.to_owned()).filter(|run| run.bytes().any(|digit| digit != b'0'))
 }

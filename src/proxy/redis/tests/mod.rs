@@ -78,6 +78,8 @@ struct Server {
     names_run: &'static str,
     /// Its run ID.
     run: &'static str,
+    /// Its replication ID.
+    history: &'static str,
     /// A script runs.
     busy: bool,
     /// It closes each connection when it has said what it is.
@@ -124,6 +126,7 @@ struct World {
     read_bytes_max: usize,
     /// Connections to this server take so many bytes more and break then.
     breaks_after: Option<(String, usize)>,
+    is_dns_down: bool,
     /// Addresses that lead to others, in their turn.
     leads_to: BTreeMap<&'static str, Vec<&'static str>>,
 }
@@ -174,6 +177,7 @@ impl World {
             read_bytes_max: usize::MAX,
             breaks_after: None,
             leads_to: BTreeMap::new(),
+            is_dns_down: false,
         };
         let config = config(file);
         for shard in &config.shards {
@@ -236,6 +240,9 @@ impl World {
             Action::ConnectInTurn(node, addr, turn, _) => {
                 let led = self.leads_to.get(addr.as_str()).map(|addrs| addrs[turn % addrs.len()].to_owned());
                 let addr = led.unwrap_or(addr);
+                if self.is_dns_down {
+                    self.frontend.with_backend(|backend, _| backend.note_stale_address(node));
+                }
                 match self.servers.get_mut(&addr) {
                     Some(server) if !server.dead => {
                         (server.next_id, server.connects) = (server.next_id + 1, server.connects + 1);
@@ -472,9 +479,10 @@ impl Server {
                 Some("%1\r\n$5\r\nproto\r\n:3\r\n".to_owned())
             }
             "INFO" if words.len() == 1 || words[1] == "server" => Some(bulk(&format!(
-                "redis_version:{}\r\nrun_id:{}\r\nmaxmemory_policy:allkeys-lru\r\n",
+                "redis_version:{}\r\nrun_id:{}\r\nmaster_replid:{}\r\nmaxmemory_policy:allkeys-lru\r\n",
                 self.about.version.unwrap_or("7.0.1"),
-                self.run
+                self.run,
+                self.history
             ))),
             "SENTINEL" => {
                 let named = self.names.and_then(|addr| addr.split_once(':'));

@@ -246,3 +246,46 @@ fn other_databases_follow_the_first_to_one_of_several_addresses_and_to_a_success
     world.heard(client);
     assert_eq!(world.asks(client, "SET k 2"), "+OK");
 }
+
+#[test]
+fn a_stale_address_serves_only_the_server_that_was_last_checked() {
+    for (run, is_served) in [("one", true), ("stranger", false), ("", false)] {
+        let mut w = World::new();
+        w.server("h:1").run = "one";
+        w.break_server("h:1");
+        w.pass(2000);
+        (w.is_dns_down, w.server("h:1").run) = (true, run);
+        w.break_server("h:1");
+        w.pass(2000);
+        assert_eq!(w.frontend.backend().shards[0].leader.is_some(), is_served, "{run}");
+        w.is_dns_down = false;
+        w.pass(2000);
+        assert!(w.frontend.backend().shards[0].leader.is_some());
+    }
+}
+
+#[test]
+fn a_reader_endpoint_may_lead_to_any_replica_of_the_leader() {
+    for (history, reader) in [("same", "h:4"), ("other", "h:1")] {
+        let mut w = World::new();
+        w.server("h:4").run = "four";
+        w.server("h:4").history = history;
+        w.frontend.follow(&config(
+            FILE.split_once("[[shard]]\nname = 'b'").unwrap().0.replace("= 1", "= 2\nremap = true").as_str(),
+        ));
+        for (addr, run) in [("h:1", "one"), ("h:2", "two")] {
+            (w.server(addr).run, w.server(addr).history) = (run, "same");
+            w.break_server(addr);
+        }
+        w.pass(2000);
+        w.leads_to.insert("h:2", vec!["h:4"]);
+        let client = w.client_at(ReadLevel::Any);
+        w.asks(client, "HELLO 3");
+        w.send(client, "GET first");
+        w.pass(1);
+        w.done(reader);
+        w.send(client, "GET k");
+        w.pass(1);
+        assert_eq!(w.done(reader), ["GET k"], "{history}");
+    }
+}

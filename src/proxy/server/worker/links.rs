@@ -11,6 +11,7 @@ use super::lookups::{self, WantedName};
 use super::{Mail, Socket, Worker};
 use crate::cluster::client::operator::{Operator, Target};
 use crate::net::readiness::Ready;
+use crate::net::resolver::Resolved;
 use crate::net::tls::TlsSession;
 use crate::net::{Moment, connect};
 use crate::protocol::internal::control::{ControlReply, ControlRequest};
@@ -112,15 +113,24 @@ impl<B: BackendLinks> Worker<B> {
     fn answer_names(&mut self, name: &str, found: Result<Vec<SocketAddr>>) {
         let (waiting, found) = self.names.ended(name, found);
         for WantedName { node, attempt, .. } in waiting {
-            let found = found.as_ref().map(Clone::clone).map_err(|error| Error::new(error.kind(), error.to_string()));
-            self.resolved(node, attempt, found);
+            match &found {
+                Ok(found) => self.use_addresses(node, attempt, found.clone()),
+                Err(error) => self.resolved(node, attempt, Err(Error::new(error.kind(), error.to_string()))),
+            }
         }
+    }
+
+    fn use_addresses(&mut self, node: NodeIndex, attempt: u64, found: Resolved) {
+        if found.is_stale && self.links[node.at()].attempt == attempt {
+            B::address_is_stale(&mut self.frontend, node);
+        }
+        self.resolved(node, attempt, Ok(found.addrs));
     }
 
     /// Falls back to cached addresses for lookups that are slow.
     pub(super) fn use_last_answers(&mut self) {
         for (WantedName { node, attempt, .. }, found) in self.names.late(self.now) {
-            self.resolved(node, attempt, Ok(found));
+            self.use_addresses(node, attempt, found);
         }
     }
 

@@ -3,7 +3,7 @@
 //! An unresponsive name server blocks a thread for many seconds, while the frontend keeps retrying the node. So each name has at most one
 //! thread, whose result goes to all attempts that wait by then, and a node's new request replaces its previous one. A thread that is stuck
 //! no longer counts against the limit, so a hanging name does not delay other nodes. If a lookup is slow or fails, the cached result is
-//! used, as [`Fallback`] allows.
+//! used, as in the [resolver](crate::net::resolver).
 
 use std::collections::{HashMap, VecDeque};
 use std::io::Result;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{Mail, MailSender};
 use crate::net::Moment;
-use crate::net::resolver::{Fallback, LATE, resolve};
+use crate::net::resolver::{LATE, Resolved, resolve};
 use crate::proxy::process::NodeIndex;
 
 /// The maximum number of lookup threads per worker, not counting stuck ones.
@@ -49,8 +49,7 @@ pub fn look_up(name: String, home: MailSender) -> Result<()> {
 pub struct Lookups {
     running: Vec<Running>,
     waiting: VecDeque<WantedName>,
-    last: HashMap<String, Vec<SocketAddr>>,
-    fallback: Fallback,
+    last: HashMap<String, Resolved>,
 }
 
 #[derive(Debug)]
@@ -60,10 +59,6 @@ struct Running {
 }
 
 impl Lookups {
-    pub fn new(fallback: Fallback) -> Self {
-        Self { fallback, ..Self::default() }
-    }
-
     /// Requests a lookup, replacing any earlier request for the same node.
     pub fn want(&mut self, wanted: WantedName) {
         self.forget(wanted.node);
@@ -94,26 +89,18 @@ impl Lookups {
     }
 
     /// Records the result of a lookup. Returns the attempts that waited for it, and the result that they should use.
-    pub fn ended(&mut self, name: &str, found: Result<Vec<SocketAddr>>) -> (Vec<WantedName>, Result<Vec<SocketAddr>>) {
+    pub fn ended(&mut self, name: &str, found: Result<Vec<SocketAddr>>) -> (Vec<WantedName>, Result<Resolved>) {
         self.running.retain(|running| running.name != name);
         let (ended, waiting) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.name == name);
         self.waiting = waiting;
-        if self.fallback.forgets(&found) {
-            self.last.remove(name);
-        }
-        let found = match (found, self.last.get(name)) {
-            (Ok(found), _) if !found.is_empty() => {
-                self.last.insert(name.to_owned(), found.clone());
-                Ok(found)
-            }
-            (_, Some(last)) => Ok(last.clone()),
-            (found, None) => found,
-        };
-        (ended.into(), found)
+        let mut last = self.last.remove(name);
+        Resolved::update(&mut last, &found);
+        self.last.extend(last.clone().map(|last| (name.to_owned(), last)));
+        (ended.into(), last.map_or_else(|| found.map(Resolved::fresh), Ok))
     }
 
     /// Removes and returns the attempts whose lookup is slow and has a cached result, each with that result.
-    pub fn late(&mut self, now: Moment) -> Vec<(WantedName, Vec<SocketAddr>)> {
+    pub fn late(&mut self, now: Moment) -> Vec<(WantedName, Resolved)> {
         let mut late = Vec::new();
         self.waiting.retain(|waiting| match self.last.get(&waiting.name) {
             Some(last) if now.since(waiting.since) >= LATE => {
@@ -161,7 +148,7 @@ mod tests {
         assert_eq!(names.next(now), Some(name(2)), "others do not wait for it");
         assert_eq!(names.next(now), None);
         let (waiting, answer) = names.ended(&name(1), Ok(found(1)));
-        assert_eq!((waiting, answer.unwrap()), (vec![wanted(1, 3)], found(1)), "the newest alone");
+        assert_eq!((waiting, answer.unwrap().addrs), (vec![wanted(1, 3)], found(1)), "the newest alone");
         assert_eq!(names.next(now), None);
         drop(names.ended(&name(2), Ok(found(2))));
         assert!(!names.is_waiting());
@@ -177,11 +164,11 @@ mod tests {
         names.want(wanted(1, 2));
         assert_eq!(names.next(now), Some(name(1)), "it is looked up each time");
         assert_eq!(names.late(now), []);
-        assert_eq!(names.late(now + LATE), [(wanted(1, 2), found(1))]);
+        assert_eq!(names.late(now + LATE), [(wanted(1, 2), Resolved::fresh(found(1)))]);
         assert!(!names.is_waiting());
         names.want(wanted(1, 3));
         let (waiting, answer) = names.ended(&name(1), Err(ErrorKind::TimedOut.into()));
-        assert_eq!((waiting, answer.unwrap()), (vec![wanted(1, 3)], found(1)));
+        assert_eq!((waiting, answer.unwrap().addrs), (vec![wanted(1, 3)], found(1)));
     }
 
     #[test]
@@ -222,12 +209,13 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_deleted_name_is_not_used_for_redis_servers() {
-        let mut names = Lookups::new(Fallback::WhileNameExists);
-        drop(names.ended(&name(1), Ok(found(1))));
-        assert_eq!(names.ended(&name(1), Err(ErrorKind::TimedOut.into())).1.unwrap(), found(1));
-        assert!(names.ended(&name(1), Err(ErrorKind::NotFound.into())).1.is_err());
+    fn an_address_is_stale_from_any_failed_lookup_until_one_succeeds() {
+        let (mut names, stale) = (Lookups::default(), Resolved { addrs: found(1), is_stale: true });
+        for kind in [ErrorKind::TimedOut, ErrorKind::NotFound] {
+            assert!(!names.ended(&name(1), Ok(found(1))).1.unwrap().is_stale);
+            assert_eq!(names.ended(&name(1), Err(kind.into())).1.unwrap(), stale);
+        }
         names.want(wanted(1, 1));
-        assert_eq!(names.late(at(SECOND) + LATE), [], "nor while the next lookup is slow");
+        assert_eq!(names.late(at(SECOND) + LATE), [(wanted(1, 1), stale)], "also while the next lookup is slow");
     }
 }

@@ -171,7 +171,7 @@ impl<B: BackendLinks> Worker<B> {
             clients: Vec::new(),
             links: Vec::new(),
             failed_links: Vec::new(),
-            names: Lookups::new(B::FALLBACK),
+            names: Lookups::default(),
             again: Vec::new(),
             unblocked: flush::Unblocked::default(),
             scratch: vec![0; READ_BYTES_MAX].into_boxed_slice(),

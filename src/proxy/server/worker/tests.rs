@@ -32,8 +32,6 @@ struct Told {
 type Shards = Scripted<Told>;
 
 impl BackendLinks for Shards {
-    const FALLBACK: crate::net::resolver::Fallback = crate::net::resolver::Fallback::Always;
-
     fn follow(_: &mut Frontend<Self>, _: Upstreams) {}
     fn received(_: &mut Frontend<Self>, _: NodeIndex, _: &[u8]) {}
 }

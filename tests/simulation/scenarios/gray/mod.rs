@@ -11,7 +11,7 @@ mod probes;
 
 use std::ops::Range;
 
-use pontoon::topology::{ShardId, Slot};
+use pontoon::topology::{ShardId, Slot, Term};
 
 use self::control::Balancer;
 use self::fault::{Fault, Kind};
@@ -360,6 +360,48 @@ fn slow_disks_still_elect_a_leader() {
             step(&mut run.world, &mut run.clients, None);
         }
         assert!(run.leaders().iter().all(Option::is_some), "seed {seed}, {sync_us} us: {:?}", run.leaders());
+    }
+}
+
+#[test]
+fn slow_disks_change_their_leader_in_one_term_and_ten_syncs() {
+    // Three replicas in distant zones, and five in one.
+    for (seed, sync_us) in [(0, 250_000), (0, SECOND_US), (4, 250_000), (4, SECOND_US)] {
+        for is_planned in [false, true] {
+            let mut run = Run::start(Kind::Nothing, seed);
+            run.world.members.iter_mut().for_each(|member| member.sync_min_us = sync_us);
+            let (shard, slow_until_us) = (run.spared[0], run.world.now_us + 4 * sync_us);
+            while run.world.now_us < slow_until_us {
+                step(&mut run.world, &mut run.clients, None);
+            }
+            let (leader, asked_us) = (run.world.leader(shard).unwrap(), run.world.now_us);
+            let term_at = |world: &World, node: usize| {
+                world.members[node].running.as_ref().unwrap().replica(shard).unwrap().group().term().0
+            };
+            let term = term_at(&run.world, leader);
+            if is_planned {
+                let replicas = &run.world.catalog.shard(shard).unwrap().replicas;
+                let to = replicas.iter().find(|it| it.node != run.world.members[leader].name).unwrap().id;
+                run.world.give_way(leader, shard, to, Term(term), true);
+            } else {
+                run.world.end(leader, false);
+            }
+            // The stall begins when the old leader stops leading.
+            let mut began_us = asked_us;
+            let successor = loop {
+                step(&mut run.world, &mut run.clients, None);
+                assert!(run.world.now_us < asked_us + 60 * SECOND_US, "no leader");
+                match run.world.leader(shard) {
+                    Some(node) if node == leader => began_us = run.world.now_us,
+                    Some(node) => break node,
+                    None => {}
+                }
+            };
+            let syncs = (run.world.now_us - began_us) as f64 / sync_us as f64;
+            let terms = term_at(&run.world, successor) - term;
+            println!("syncs of {sync_us} us, planned: {is_planned}: {terms} terms, {syncs:.1} syncs");
+            assert!(terms == 1 && syncs <= 9.0, "the first write takes one more");
+        }
     }
 }
 

@@ -45,6 +45,11 @@ impl Chronicle {
         self.newest_first.truncate(EVENTS_MAX);
     }
 
+    /// Records an event about another process, which this node may misjudge.
+    pub fn note_of_other(&mut self, now: Moment, says: String) {
+        self.keep(now, EventReport { ago_ms: 0, says, is_of_others: true, mark: None });
+    }
+
     /// Updates the set of active problems, each given with its earliest known time.
     pub fn follow(&mut self, present: BTreeMap<NodeCondition, Moment>, now: Moment) {
         let mut before = std::mem::take(&mut self.conditions);

@@ -46,6 +46,8 @@ pub struct Vitals {
     is_exposed: bool,
     is_restarted: bool,
     looked: Moment,
+    /// When it started, or last resumed after a stall.
+    running_since: Moment,
     chronicle: Chronicle,
     catalog: Option<Arc<Catalog>>,
     /// The shards that it led at the last sample, sorted.
@@ -70,6 +72,7 @@ impl Vitals {
             is_exposed,
             is_restarted,
             looked: now,
+            running_since: now,
             chronicle,
             catalog,
             led,
@@ -118,6 +121,7 @@ pub fn sample(vitals: &mut Vitals, node: &mut Node, now: Moment) {
     let (supervisor, name) = (node.supervisor(), node.name());
     let pause = now.since(std::mem::replace(&mut vitals.looked, now));
     if pause >= STANDSTILL {
+        vitals.running_since = now;
         vitals.chronicle.note(now, format!("{name} stalled for {} s", pause.as_secs()));
     }
     vitals.follow_catalog(supervisor, now);
@@ -134,7 +138,7 @@ pub fn sample(vitals: &mut Vitals, node: &mut Node, now: Moment) {
     if let Some(totals) = supervisor.store_totals() {
         vitals.stores.follow(totals, now);
     }
-    let is_news = now.since(vitals.started) > CATCHING_UP;
+    let is_news = now.since(vitals.running_since) > CATCHING_UP;
     vitals.proxies.follow(node.connections().proxies_heard(), (&mut vitals.chronicle, is_news), now);
     let present = conditions(vitals, node, now);
     vitals.chronicle.follow(present, now);

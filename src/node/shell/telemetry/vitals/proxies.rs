@@ -19,6 +19,8 @@ struct Known {
     name: String,
     heard: Moment,
     is_connected: bool,
+    /// What the last event about it says.
+    is_told_connected: bool,
     is_ending: bool,
 }
 
@@ -34,7 +36,8 @@ impl KnownProxies {
         }
     }
 
-    /// Updates from the proxy connections and the times of their last frames. `is_news` is false while new proxies may predate this node.
+    /// Updates from the proxy connections and the times of their last frames. `is_news` is false after this node has started or
+    /// stalled, because proxies then come and go on its account.
     pub fn follow<'a>(
         &mut self,
         connected: impl Iterator<Item = (&'a ProxyReport, Moment)>,
@@ -48,13 +51,16 @@ impl KnownProxies {
         }
         self.0.retain(|run_id, known| {
             let is_connected = present.contains_key(&**run_id);
-            if std::mem::replace(&mut known.is_connected, is_connected) != is_connected {
+            known.is_connected = is_connected;
+            if (is_news || known.is_ending)
+                && std::mem::replace(&mut known.is_told_connected, is_connected) != is_connected
+            {
                 let what = match (is_connected, known.is_ending) {
                     (true, _) => "back",
                     (false, true) => "ended",
                     (false, false) => "gone",
                 };
-                chronicle.note(now, format!("proxy {} {what}", known.name));
+                chronicle.note_of_other(now, format!("proxy {} {what}", known.name));
             }
             is_connected || now.since(known.heard) < MISSED_MAX
         });
@@ -67,8 +73,13 @@ impl KnownProxies {
             if is_news {
                 chronicle.note(now, format!("proxy {} connected", report.name));
             }
-            let known =
-                Known { name: report.name.clone(), heard: now, is_connected: true, is_ending: report.is_ending };
+            let known = Known {
+                name: report.name.clone(),
+                heard: now,
+                is_connected: true,
+                is_told_connected: true,
+                is_ending: report.is_ending,
+            };
             self.0.insert(run_id.to_owned(), known);
         }
     }
@@ -102,6 +113,17 @@ impl KnownProxies {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn after_a_stall_only_a_proxy_that_stays_away_is_an_event() {
+        let (mut known, mut chronicle, now) = (KnownProxies::default(), Chronicle::default(), Moment::default());
+        let reports =
+            ["a", "b"].map(|name| ProxyReport { name: name.into(), run_id: name.into(), ..Default::default() });
+        for (connected, is_news) in [(2, false), (0, false), (1, false), (1, true)] {
+            known.follow(reports[..connected].iter().map(|report| (report, now)), (&mut chronicle, is_news), now);
+        }
+        assert_eq!(Vec::from_iter(chronicle.events(9, now).into_iter().map(|event| event.says)), ["proxy b gone"]);
+    }
 
     #[test]
     fn a_proxy_is_missed_until_another_comes_unless_it_said_that_it_ends() {

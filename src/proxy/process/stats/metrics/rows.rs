@@ -45,6 +45,9 @@ worker_stats! {
         names_open: "write_names_open", "Write IDs in use, from the oldest unanswered write to the newest";
         transaction_bytes: "transaction_bytes", "Size of clients' watched keys and queued commands";
         search_bytes: "search_bytes", "Size of open cursors, and of the shards' parts of running searches";
+        clients_watching: "clients_watching", "Clients that watch keys";
+        clients_tracking: "clients_tracking", "Clients that track keys for client-side caching";
+        tracked_items: "tracked_items", "Keys tracked for client-side caching, counted once per client";
         subscriptions: "subscriptions", "Channels and patterns with subscribers, counted once per worker";
         tracked_keys: "tracked_keys", "Keys tracked for client-side caching, counted once per worker";
     }
@@ -122,8 +125,6 @@ worker_stats! {
         pub readiness: crate::cluster::readiness::ProxyReadiness,
         /// Requests by their command, and errors by their code.
         pub command_stats: CommandStats,
-        /// The `INFO` counters for pub/sub and key tracking.
-        pub listeners: crate::proxy::process::stats::server_stats::ListenerCounts,
         /// Sampled keys, for hot key detection.
         pub samples: super::super::load::hot_keys::KeySamples,
         pub(super) retries: Refusals,

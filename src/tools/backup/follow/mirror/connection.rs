@@ -67,16 +67,20 @@ struct Announced {
 }
 
 impl Announced {
-    /// Takes the options of a `REPLCONF`.
-    fn note(&mut self, options: &[Vec<u8>]) {
-        for [name, value] in options.as_chunks().0 {
+    /// Takes the options of a `REPLCONF`. A replica takes anything but an error for consent, so an unknown option is refused.
+    fn note(&mut self, options: &[Vec<u8>]) -> Result<(), String> {
+        let (pairs, []) = options.as_chunks() else { return Err(errors::SYNTAX.to_owned()) };
+        for [name, value] in pairs {
             let value = String::from_utf8_lossy(value);
             match &name.to_ascii_lowercase()[..] {
                 b"ip-address" => self.host = value.into_owned(),
                 b"listening-port" => self.port = value.parse().ok(),
-                _ => {}
+                // These only describe the replica. As in Redis, an unknown capability is ignored.
+                b"capa" | b"version" => {}
+                _ => return Err(format!("ERR Unrecognized REPLCONF option: {}", name.escape_ascii())),
             }
         }
+        Ok(())
     }
 
     fn address(&self) -> Option<String> {
@@ -110,10 +114,10 @@ impl Mirror {
                 }
                 _ if !admission.allows_request() => reply.error(errors::NO_AUTH),
                 (b"ping", _) => reply.simple("PONG"),
-                (b"replconf", options) => {
-                    announced.note(options);
-                    reply.ok();
-                }
+                (b"replconf", options) => match announced.note(options) {
+                    Ok(()) => reply.ok(),
+                    Err(error) => reply.error(&error),
+                },
                 (b"psync", [id, offset]) => {
                     let address = self.options.replica_address.clone().or_else(|| announced.address());
                     let probe = Probe::new(address, &self.options.replica_login);
@@ -129,5 +133,20 @@ impl Mirror {
             }
             socket.write_all(&bytes)?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_options_are_refused_and_unknown_capabilities_are_not() {
+        let mut announced = Announced { host: "h".to_owned(), port: None };
+        let mut note = |line: &str| announced.note(&Vec::from_iter(line.split(' ').map(Vec::from)));
+        assert_eq!(note("capa eof capa future LISTENING-PORT 7"), Ok(()));
+        assert_eq!(note("compression 3").unwrap_err(), "ERR Unrecognized REPLCONF option: compression");
+        assert_eq!(note("capa").unwrap_err(), errors::SYNTAX);
+        assert_eq!(announced.address().unwrap(), "h:7");
     }
 }
