@@ -286,6 +286,15 @@ groups:
           summary: "{{ $labels.instance }} is at its limit on data, or will be within a day"
           page: docs/alerts/memory-fills.md
 
+      # Each shard enforces its own part of a quota, so the fullest one counts. Every replica reports both numbers.
+      - alert: quota-fills
+        expr: max by (cluster, database) (pontoon_shard_database_bytes / pontoon_shard_database_allowance_bytes) >= 0.9
+        for: 5m
+        labels: { service: pontoon, severity: warning }
+        annotations:
+          summary: "Database {{ $labels.database }} uses {{ $value | humanizePercentage }} of its quota in its fullest shard"
+          page: docs/alerts/quota-fills.md
+
       - alert: clock-off
         expr: max by (cluster, instance) (pontoon_node_clock_off_milliseconds) / 1000 > 1
         for: 5m

@@ -316,6 +316,50 @@ tests:
         exp_samples:
           - { labels: '{alertname="memory-fills", cluster="x", instance="fills"}', value: 1 }
 
+  - name: a database near its quota in any shard is reported once, also while a replica is gone, until it shrinks or the quota rises
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="a", database="1"}', values: 0 900x2 stale }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="a", database="1"}', values: 1000x3 stale }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n2", shard="a", database="1"}', values: 0 900x8 100x2 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n2", shard="a", database="1"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n3", shard="a", database="1"}', values: 0 900x8 100x2 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n3", shard="a", database="1"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="a", database="2"}', values: 0 260x11 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="a", database="2"}', values: 250x9 500x2 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="b", database="2"}', values: 10x12 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="b", database="2"}', values: 750x9 1500x2 }
+    promql_expr_test:
+      - { expr: *ever, eval_time: 330s }
+      - { expr: ALERTS, eval_time: 11m }
+    alert_rule_test:
+      - alertname: quota-fills
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { service: pontoon, severity: warning, cluster: x, database: "1" }
+            exp_annotations:
+              summary: Database 1 uses 90% of its quota in its fullest shard
+              page: docs/alerts/quota-fills.md
+          - exp_labels: { service: pontoon, severity: warning, cluster: x, database: "2" }
+            exp_annotations:
+              summary: Database 2 uses 104% of its quota in its fullest shard
+              page: docs/alerts/quota-fills.md
+
+  - name: a database is silent below 90% of its quota, after a short peak, without a quota, or if only another cluster has one
+    interval: 1m
+    input_series:
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="a", database="0"}', values: 9000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="a", database="1"}', values: 899x12 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="a", database="1"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n2", shard="a", database="1"}', values: 899x12 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n2", shard="a", database="1"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="b", database="1"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="x", instance="n1", shard="a", database="2"}', values: 0 1000x3 0x7 }
+      - { series: 'pontoon_shard_database_allowance_bytes{cluster="x", instance="n1", shard="a", database="2"}', values: 1000x12 }
+      - { series: 'pontoon_shard_database_bytes{cluster="y", instance="n1", shard="a", database="1"}', values: 9000x12 }
+    promql_expr_test:
+      - { expr: *ever, eval_time: 12m }
+
   - name: stores are damaged, behind or thrashing, but not after a short wait or with a disk that keeps up
     interval: 30s
     input_series:

@@ -28,7 +28,9 @@ fn promtool(args: &[&str]) {
 
 /// Nodes that serve metrics, and where.
 fn watched(nodes: usize, shards: &[&[usize]], node_args: &[&str]) -> (Cluster, BTreeMap<String, String>) {
-    let mut cluster = Cluster::before_init(program(), 0, &config_text(1, &free_ports(nodes), shards), node_args);
+    // Only a database with a quota has an allowance to export.
+    let text = config_text(1, &free_ports(nodes), shards) + "[memory]\nevict = [0]\nquota = { 1 = \"1mb\" }\n";
+    let mut cluster = Cluster::before_init(program(), 0, &text, node_args);
     let admin = |(number, port)| (format!("n{number}"), format!("127.0.0.1:{port}"));
     let admins: BTreeMap<_, _> = (1..).zip(free_ports(nodes)).map(admin).collect();
     for (node, admin) in &admins {
