@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
@@ -93,6 +93,7 @@ class Cluster:
         self._node_ports: dict[str, int] = {}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._shards = 0
+        self._settings: Sequence[str] = ()
         self._version = 0
         self._directory = Path(tempfile.mkdtemp(prefix="pontoon-demo-"))
 
@@ -103,11 +104,15 @@ class Cluster:
                 self.kill(name)
             shutil.rmtree(self._directory)
 
-    def start(self, nodes: int, shards: int) -> Client:
-        """Starts nodes n1, n2, ... on hosts h1, h2, ..., and a proxy. Returns a connection to the proxy."""
+    def start(self, nodes: int, shards: int, settings: Sequence[str] = ()) -> Client:
+        """Starts nodes n1, n2, ... on hosts h1, h2, ..., and a proxy. Returns a connection to the proxy.
+
+        `settings` are further lines of shards.toml, and start with the header of a table.
+        """
         say(f"Starting {nodes} nodes and a proxy, with {shards} shards. Each shard is a Raft group of 3 replicas.")
         self._node_ports = {f"n{number}": next(self._ports) for number in range(1, nodes + 1)}
         self._shards = shards
+        self._settings = settings
         self._write_config()
         for name in self._node_ports:
             self.start_node(name)
@@ -116,6 +121,9 @@ class Cluster:
         # With the longest deadline, a busy machine delays requests instead of failing them.
         self._spawn("proxy", [self._program, "proxy", *addresses, "--workers", "1", "--deadline-ms", "30000"])
         self.wait_for("the proxy to be ready", self._proxy_is_ready)
+        return self.connect()
+
+    def connect(self) -> Client:
         return Client(self._proxy_port)
 
     def start_node(self, name: str) -> None:
@@ -194,6 +202,7 @@ class Cluster:
     def _write_config(self) -> None:
         self._version += 1
         lines = [f"version = {self._version}", "[placement]", f"shards = {self._shards}", "replicas = 3"]
+        lines += self._settings
         for name, port in self._node_ports.items():
             lines += ["[[node]]", f'name = "{name}"', f'addr = "127.0.0.1:{port}"', f'host = "{host_of(name)}"']
         # Every process watches the file. With a rename, none of them reads a partial one.

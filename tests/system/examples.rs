@@ -46,7 +46,7 @@ fn they_do_what_they_say() {
 fn each_demo_in_the_readme_proves_its_job_within_a_minute() {
     let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
     let demos = Vec::from_iter(readme.split('`').filter_map(|code| code.strip_prefix("examples/demo ")));
-    assert_eq!(demos, ["tokens", "repair", "leaders", "workers"]);
+    assert_eq!(demos, ["tokens", "repair", "leaders", "workers", "tenants"]);
     for demo in demos {
         let mut command = Command::new("timeout");
         command.args(["60", "examples/demo", demo]).current_dir(ROOT).env("PONTOON", crate::support::program());
