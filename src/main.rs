@@ -23,7 +23,7 @@ macro_rules! pages {
 const PAGES: &[ManualPage] = pages! {
     "alerts/README" "alerts/shard-lost" "alerts/shard-without-leader" "alerts/replicas-differ" "alerts/process-gone"
     "alerts/requests-fail" "alerts/one-failure-left" "alerts/disk-fills" "alerts/memory-fills" "alerts/slow-disk"
-    "alerts/suspect-node" "alerts/files-gone"
+    "alerts/suspect-node" "alerts/files-gone" "alerts/quota-fills" "guides/sharing"
     "alerts/slow-answers" "alerts/clock-off" "alerts/file-refused" "alerts/moves-stand" "alerts/certificate-ends"
     "alerts/upgrade-open" "alerts/open-to-all" "alerts/backup-fails" "alerts/cpu-limit" "alerts/shard-stalls"
     "alerts/store-damaged" "alerts/store-behind" "alerts/thrashing" "alerts/cache-small" "guides/larger-than-memory"

@@ -1,5 +1,7 @@
 //! Routing of replies: the engine addresses a request by its ticket, and its worker maps tickets to connections.
 
+use std::time::Duration;
+
 use super::pubsub::LogProgress;
 use crate::keyspace::Recording;
 use crate::net::Moment;
@@ -79,4 +81,26 @@ pub trait Answers {
     fn read_topics(&self, _read: &mut dyn FnMut(&Topics<u32>)) {}
     /// Marks the next reply as that of a script that read no key.
     fn read_nothing(&mut self, _ticket: Ticket) {}
+    /// Reads a clock that also runs during a turn. No decision may depend on it.
+    fn stopwatch(&self) -> Moment {
+        Moment::default()
+    }
+    /// Charges a request's user for time that the node has spent on it. This must precede its reply.
+    fn charge(&mut self, _ticket: Ticket, _took: Duration) {}
+}
+
+/// Work for a request whose user is charged for it. Plain commands are too short to be timed.
+pub struct Timing {
+    ticket: Ticket,
+    began: Moment,
+}
+
+impl Timing {
+    pub fn begin(ticket: Ticket, answers: &dyn Answers) -> Self {
+        Self { ticket, began: answers.stopwatch() }
+    }
+
+    pub fn end(self, answers: &mut dyn Answers) {
+        answers.charge(self.ticket, answers.stopwatch().since(self.began));
+    }
 }

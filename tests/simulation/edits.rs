@@ -29,7 +29,7 @@ const FOLLOW_TICKS: usize = 6;
 pub struct Draft {
     version: u64,
     names: u64,
-    /// Only runs with `disk` have this in the file.
+    /// Only runs with `disk` or a quota have this in the file.
     pub memory: Option<MemoryConfig>,
     /// Set if the file has `[placement]`. The nodes of a shard other than `s1` then give only its number of replicas.
     pub capacities: Option<Vec<u64>>,
@@ -96,9 +96,11 @@ impl Draft {
         }
         text.extend(self.leader_zone.map(|node| format!("[balance]\nleader_zones = [\"n{}\"]\n", node + 1)));
         text += "[databases]\nspread = [0, 2]\n";
-        if let Some(MemoryConfig { limit_bytes, disk_bytes, policy }) = self.memory {
-            text +=
-                &format!("[memory]\nlimit = '{limit_bytes}b'\ndisk = {disk_bytes}\npolicy = \"{}\"\n", policy.name());
+        if let Some(MemoryConfig { limit_bytes, disk_bytes, policy, evict, quotas }) = self.memory {
+            text += &format!("[memory]\nlimit = '{limit_bytes}b'\npolicy = \"{}\"\n", policy.name());
+            text.extend((disk_bytes > 0).then(|| format!("disk = {disk_bytes}\n")));
+            text.extend(evict.map(|databases| format!("evict = [{databases}]\n")));
+            text.extend(quotas.iter().map(|(number, bytes)| format!("quota.{number} = '{bytes}b'\n")));
         }
         text
     }

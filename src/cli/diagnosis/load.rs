@@ -49,6 +49,8 @@ pub struct ClusterLoad {
     pub commands: BTreeMap<String, Rates>,
     /// Requests per second, by user.
     pub users: BTreeMap<String, u64>,
+    /// The microseconds per second that nodes spend on each user's scripts, transactions, searches and slow requests.
+    pub user_node_us: BTreeMap<String, u64>,
     /// Errors per second, by error code.
     pub errors: BTreeMap<String, u64>,
     /// The number of clients and the rates of each process, by run ID.
@@ -214,6 +216,7 @@ impl ClusterLoad {
             shards: rates_by(&reports, !complete, |report| &report.shards),
             commands: rates_by(&reports, is_partial, |report| &report.commands),
             users: counts_by(&reports, |report| &report.users),
+            user_node_us: counts_by(&reports, |report| &report.user_node_us),
             errors: counts_by(&reports, |report| &report.failures),
             processes,
             hot_keys: hot_keys(&reports, catalog),

@@ -78,7 +78,7 @@ impl MemoryStatus {
             for replica in &report.replicas {
                 let Some(bytes) = replica.activity.missing_memory_bytes else { continue };
                 missing.entry(report.node.clone()).or_default().insert(replica.name.clone(), bytes);
-                let cure = if record.config.policy.evicts_all_keys() { EVICTING } else { NO_MEMORY };
+                let cure = if record.config.evicts_all_keys() { EVICTING } else { NO_MEMORY };
                 let warning =
                     format!("the replica of shard {} waits for {} more memory: {cure}", replica.name, size(bytes));
                 warnings.entry(warning).or_default().push(report.node.clone());

@@ -178,7 +178,7 @@ impl Keyspace {
             SlotHolds::default()
         };
         let report = |database: Database| {
-            let bytes = database.home().and_then(|slot| self.slot(slot)).map(|data| data.sums(database).held.bytes());
+            let bytes = Some(self.counted_bytes_in(database));
             DatabaseReport { database, keys: self.keys_of(database).all, bytes, is_held: holds.has(database) }
         };
         Database::all()

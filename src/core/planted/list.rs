@@ -319,6 +319,12 @@ bugs! {
     VictimSparedLocally,
     /// A volatile policy chooses among all keys.
     PersistentEvicted,
+    /// Eviction chooses keys outside the databases of `evict`.
+    SparedEvicted,
+    /// A stage takes items that add data to a database at its quota.
+    StageIgnoresQuota,
+    /// A cross-shard transaction fails because another database of a participant is at its quota.
+    QuotaStopsOthers,
     /// A locked slot is read, written and swept.
     LockedSlotsOpen,
     /// A locked slot is frozen for a migration.

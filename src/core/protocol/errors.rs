@@ -383,6 +383,14 @@ pub fn above_own_limit(own_limit_bytes: u64) -> String {
     )
 }
 
+/// CONFIG SET of a `maxmemory-policy` that would evict keys from a database with a quota.
+pub fn evicted_quota(database: u8) -> String {
+    format!(
+        "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - database {database} has a quota, so \
+         first list the databases that may lose keys under `evict` in shards.toml"
+    )
+}
+
 /// CONFIG SET of a `maxmemory` that a cluster with `disk` cannot have.
 pub fn outside_disk_limit(disk_bytes: u64) -> String {
     format!(

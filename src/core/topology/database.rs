@@ -127,6 +127,69 @@ impl Default for Spread {
     }
 }
 
+/// A set of the database numbers that clients select. Larger numbers, and the hidden database, are never in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct DatabaseSet(pub u16);
+
+impl DatabaseSet {
+    pub const EMPTY: Self = Self(0);
+    pub const ALL: Self = Self(u16::MAX);
+
+    #[inline]
+    pub const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    #[inline]
+    pub const fn has(self, number: u8) -> bool {
+        number < DATABASE_NUMBERS && self.0 >> number & 1 == 1
+    }
+
+    #[inline]
+    pub const fn contains(self, database: Database) -> bool {
+        database.0 != Database::HIDDEN.0 && self.has(database.number())
+    }
+
+    #[inline]
+    #[must_use]
+    pub const fn with(self, number: u8) -> Self {
+        if number < DATABASE_NUMBERS { Self(self.0 | 1 << number) } else { self }
+    }
+
+    #[must_use]
+    pub const fn complement(self) -> Self {
+        Self(!self.0)
+    }
+
+    #[inline]
+    #[must_use]
+    pub const fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
+    pub const fn includes(self, other: Self) -> bool {
+        other.0 & !self.0 == 0
+    }
+
+    pub fn numbers(self) -> impl Iterator<Item = u8> {
+        (0..DATABASE_NUMBERS).filter(move |number| self.has(*number))
+    }
+}
+
+impl FromIterator<u8> for DatabaseSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(numbers: I) -> Self {
+        numbers.into_iter().fold(Self::EMPTY, Self::with)
+    }
+}
+
+/// The numbers, separated by commas.
+impl fmt::Display for DatabaseSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Vec::from_iter(self.numbers().map(|number| number.to_string())).join(","))
+    }
+}
+
 /// A request's database, and which database numbers are spread. Both are logged with the request, so that apply needs no catalog for
 /// `MOVE`, or for a `SELECT` within a transaction or a script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -56,6 +56,8 @@ gates! {
         COUNTED_TABLES_FROM,
         /// The nodes of one host divide the memory of a machine without a cgroup limit.
         DIVIDED_MACHINES_FROM,
+        /// `evict`, `quota` and `db=` rules divide a cluster among applications, and nodes report the time that a request took.
+        TENANTS_FROM,
     }
 }
 

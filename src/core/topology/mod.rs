@@ -29,7 +29,7 @@ pub use config::{
     ConfigError, EvictionPolicy, GroupConfig, GroupsConfig, NodeConfig, ShardConfig, ShardSettings, ShardsConfig,
     ShardsFile,
 };
-pub use database::{DATABASE_NUMBERS, Database, Selection, Spread};
+pub use database::{DATABASE_NUMBERS, Database, DatabaseSet, Selection, Spread};
 pub use ids::{
     ClusterId, Epoch, Incarnation, LogIndex, LogTime, NodeName, ReplicaId, Revision, SessionId, ShardId, ShardName,
     Term, WriteId,

@@ -8,6 +8,7 @@
 use std::fmt;
 
 use super::password::PasswordHash;
+use super::{DATABASE_NUMBERS, DatabaseSet};
 
 /// A user's parsed ACL rules. The default is disabled, with no password and no permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub struct UserRules {
     pub selectors: Vec<Selector>,
 }
 
-/// Commands, keys and channels that are allowed together. A request needs one selector that allows all of it.
+/// Commands, keys, channels and databases that are allowed together. A request needs one selector that allows all of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     /// `~*`.
@@ -37,6 +38,8 @@ pub struct Selector {
     pub all_channels: bool,
     /// Patterns of channels, if not all.
     pub channels: Vec<String>,
+    /// The databases that `db=` leaves out.
+    pub denied_databases: DatabaseSet,
     /// Whether commands that match no rule are allowed.
     pub all_commands: bool,
     /// The last matching rule wins.
@@ -89,8 +92,7 @@ pub struct RuleError {
 
 const NO_RULE: &str =
     "it is not a rule; rules look like `on`, `#HASH`, `~keys:*`, `%R~keys:*`, `&channels:*`, `+get` and `-@admin`";
-const NO_DATABASES: &str =
-    "a user cannot be restricted to some databases: remove this rule, and restrict the keys instead";
+const NO_DATABASES: &str = "`db=` takes database numbers from 0 to 15, separated by commas, as in `db=1,2`";
 const NO_HASH: &str = "a hash has 64 of the digits 0-9 a-f";
 const MASKED_HASH: &str =
     "this hash was truncated for display: `pontoon reshard show --output FILE` writes complete hashes";
@@ -204,9 +206,13 @@ impl Selector {
         match rule.to_ascii_lowercase().as_str() {
             // A parenthesis that stood alone.
             "" => {}
-            // Valkey lists this for every selector that is not restricted to some databases.
-            "alldbs" => {}
-            lower if lower == "resetdbs" || lower.starts_with("db=") => return Err(NO_DATABASES),
+            "alldbs" => self.denied_databases = DatabaseSet::EMPTY,
+            "resetdbs" => self.denied_databases = DatabaseSet::ALL,
+            lower if let Some(list) = lower.strip_prefix("db=") => {
+                let number = |word: &str| word.parse().ok().filter(|number| *number < DATABASE_NUMBERS);
+                let allowed: Option<DatabaseSet> = list.split(',').map(number).collect();
+                self.denied_databases = allowed.ok_or(NO_DATABASES)?.complement();
+            }
             "allkeys" | "~*" => (self.all_keys, self.keys) = (true, Vec::new()),
             "resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             "allchannels" | "&*" => (self.all_channels, self.channels) = (true, Vec::new()),
@@ -274,6 +280,15 @@ impl Selector {
         if self.all_channels { "&*".to_owned() } else { words.collect::<Vec<_>>().join(" ") }
     }
 
+    /// Empty if all databases are allowed.
+    pub fn databases_text(&self) -> String {
+        match self.denied_databases {
+            DatabaseSet::EMPTY => String::new(),
+            DatabaseSet::ALL => "resetdbs".to_owned(),
+            denied => format!("db={}", denied.complement()),
+        }
+    }
+
     pub fn commands_text(&self) -> String {
         let sign = |allows| if allows { '+' } else { '-' };
         let words = self.commands.iter().map(|rule| format!(" {}{}", sign(rule.allows), rule.name));
@@ -284,7 +299,10 @@ impl Selector {
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reset = if self.all_channels { "" } else { "resetchannels" };
-        for words in [&self.keys_text(), reset, &self.channels_text()].into_iter().filter(|words| !words.is_empty()) {
+        for words in [&self.keys_text(), reset, &self.channels_text(), &self.databases_text()]
+            .into_iter()
+            .filter(|words| !words.is_empty())
+        {
             write!(f, "{words} ")?;
         }
         f.write_str(&self.commands_text())
@@ -310,8 +328,9 @@ mod tests {
             ("hunter2", 1, "not a rule"),
             ("on (+get >hunter2)", 3, "not a rule"),
             ("#hunter2", 1, "64"),
-            ("on db=0,1", 2, "databases"),
-            ("alldbs (resetdbs +get)", 2, "databases"),
+            ("on db=0,16", 2, "from 0 to 15"),
+            ("alldbs (db=hunter2 +get)", 2, "from 0 to 15"),
+            ("db=", 1, "from 0 to 15"),
             ("#5e88…", 1, "--output"),
             ("~* ~hunter2", 2, "resetkeys"),
             ("&* &hunter2", 2, "resetchannels"),
@@ -332,7 +351,7 @@ mod tests {
 
         /// Scripts get their caller's rights in this way, and `pontoon user` writes them.
         #[test]
-        fn rules_that_are_written_are_read_as_the_same(text in r"(\(?(on|reset|(~|%R~|%W~|&|\+|-|\+@)[a*|()é]{0,2})\)? ){0,6}") {
+        fn rules_that_are_written_are_read_as_the_same(text in r"(\(?(on|reset|alldbs|resetdbs|db=[0-9](,1[0-5])?|(~|%R~|%W~|&|\+|-|\+@)[a*|()é]{0,2})\)? ){0,6}") {
             if let Ok(rules) = UserRules::parse(&text) {
                 prop_assert_eq!(UserRules::parse(&rules.reveal()), Ok(rules.clone()));
                 prop_assert_eq!(UserRules::parse(&rules.reveal_briefly()), Ok(rules));

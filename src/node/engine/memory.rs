@@ -20,7 +20,7 @@ impl Engine {
         self.peers.limit_entries(self.options.peer_entries_bytes_max);
     }
 
-    /// Tells each replica what all members of its shard can hold, including learners (M13).
+    /// Tells each replica what all members of its shard can hold, including learners (M13), and its allowances.
     pub(super) fn follow_offers(&mut self, now: Moment) {
         let own = self.conditions.offer;
         for replica in self.replicas.values_mut() {
@@ -34,7 +34,7 @@ impl Engine {
                 home => home.and_then(|node| self.conditions.peer_offers.get(node)).copied().unwrap_or(unknown),
             };
             let common = replica.group().members().all().map(offer_of).fold(own, Offer::and);
-            replica.set_offers(own, common, self.conditions.reclaiming);
+            replica.set_offers(own, common, self.conditions.reclaiming, self.catalog.as_deref());
         }
     }
 

@@ -10,6 +10,8 @@
 mod queue;
 mod reads;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 pub(super) use queue::ForkQueue;
@@ -59,6 +61,7 @@ pub struct ForkDone {
     owner: u64,
     outcome: Outcome,
     tenancy: Option<Tenancy>,
+    took: Duration,
 }
 
 pub(super) enum Outcome {
@@ -143,11 +146,21 @@ impl ForkJob {
             Task::Link(job) => Outcome::Link(job.run(std::thread::yield_now)),
             Task::Txn(fork) => Outcome::Txn(fork.run()),
         });
-        ForkDone { shard: self.shard, owner: self.owner, outcome, tenancy }
+        ForkDone { shard: self.shard, owner: self.owner, outcome, tenancy, took: Duration::ZERO }
     }
 }
 
 impl ForkDone {
+    /// Notes how long the job ran.
+    #[must_use]
+    pub fn timed(self, took: Duration) -> Self {
+        Self { took, ..self }
+    }
+
+    pub(super) const fn outcome_and_time(&self) -> (&Outcome, Duration) {
+        (&self.outcome, self.took)
+    }
+
     pub(super) const fn take_tenancy(&mut self) -> Option<Tenancy> {
         self.tenancy.take()
     }

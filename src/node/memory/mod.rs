@@ -26,7 +26,7 @@ pub use self::pressure::offers::Offers;
 pub use self::pressure::{process, reclaiming};
 pub use self::queues::replay_turn::{ReplayTurn, Replayer};
 pub use self::queues::{permits, prepare_permits};
-pub use self::shard::demand::{Demand, key_overhead_bytes, rejected_parts, request_adds};
+pub use self::shard::demand::{Demand, adds_to, key_overhead_bytes, rejected_parts, request_adds};
 pub use self::shard::prepared_growth::PreparedGrowth;
 pub use self::shard::raised_grant::RaisedGrant;
 pub use self::shard::reply_wait::ReplyWait;

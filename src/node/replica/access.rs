@@ -237,8 +237,17 @@ impl Replica {
         self.admission.set_room(room);
     }
 
-    /// Sets the memory that this node offers, which limits reads, and that all members offer, which limits writes.
-    pub(in crate::node) fn set_offers(&mut self, own: Offer, common: Offer, reclaiming: Reclaiming) {
+    /// Sets the memory that this node offers, which limits reads, and that all members offer, which limits writes as the catalog's quotas do.
+    pub(in crate::node) fn set_offers(
+        &mut self,
+        own: Offer,
+        common: Offer,
+        reclaiming: Reclaiming,
+        catalog: Option<&Catalog>,
+    ) {
+        if let Some(catalog) = catalog {
+            self.admission.shard_memory_mut().follow_quotas(catalog, self.log.shard());
+        }
         self.admission.shard_memory_mut().follow(common, reclaiming);
         if let Some(keyspace) = self.log.keyspace_mut() {
             keyspace.limit_reads(own.work);

@@ -92,6 +92,18 @@ impl Replica {
     }
 
     pub(in crate::node) fn fork_done(&mut self, mut done: ForkDone, turn: &mut Turn<'_>) {
+        let (outcome, took) = done.outcome_and_time();
+        let payers = match outcome {
+            Outcome::Read(read) => std::slice::from_ref(&read.ticket),
+            Outcome::Write(write) => self
+                .writes
+                .waiter_at(write.place)
+                .map(|waiter| std::slice::from_ref(&waiter.ticket))
+                .unwrap_or_default(),
+            Outcome::Txn(fork) => fork.payers(),
+            Outcome::Retry(_) | Outcome::Build(_) | Outcome::Link(_) => &[],
+        };
+        payers.iter().for_each(|ticket| turn.answers.charge(*ticket, took / payers.len() as u32));
         let tenancy = done.take_tenancy();
         self.take_outcome(done, tenancy.as_ref().map_or(0, Tenancy::borrowed_bytes), turn);
         // Garbage is freed in order, so the next large fork continues after this one's memory is free.

@@ -24,6 +24,8 @@ const PACK_BYTES_MAX: usize = 64 << 10;
 pub struct EntryWaiter {
     pub ticket: Ticket,
     pub deadline: Moment,
+    /// Whether its user is charged for the time that applying it takes.
+    pub is_timed: bool,
     /// Counts the entry as used memory while the request waits.
     pub _in_flight: Option<InFlight>,
     pub permit: Permit,
@@ -32,7 +34,7 @@ pub struct EntryWaiter {
 impl EntryWaiter {
     /// A waiter whose entry does not count as used memory.
     pub fn new(ticket: Ticket, deadline: Moment) -> Self {
-        Self { ticket, deadline, _in_flight: None, permit: Permit::default() }
+        Self { ticket, deadline, is_timed: false, _in_flight: None, permit: Permit::default() }
     }
 }
 

@@ -126,6 +126,8 @@ impl Replica {
             clock: self.log.clock_at(turn.now, turn.wall),
             round_trip: self.reads.round_trip(),
             shortage: self.admission.shortage(),
+            full_databases: self.admission.shard_memory().full_databases(Some(keyspace)),
+            stopwatch: &|| turn.answers.stopwatch(),
             room_bytes: memory.room_bytes(),
             slack_bytes: self.admission.shard_memory().headroom().map(|headroom| headroom.slack_bytes),
             memory,
@@ -169,6 +171,7 @@ impl Replica {
                     turn.answers.reply(ticket, self.log.state_index(), &reply);
                 }
                 TxnAction::Reply(ticket, reply) => turn.answers.reply(ticket, self.log.state_index(), &reply),
+                TxnAction::Charge(ticket, took) => turn.answers.charge(ticket, took),
                 TxnAction::Refuse(ticket, reason) => context!(self, turn).refuse(ticket, reason),
                 TxnAction::Elsewhere(ticket, slot, deadline) => {
                     self.migration.redirect_or_hold(ticket, slot, deadline, context!(self, turn))

@@ -13,7 +13,7 @@ use super::cover::Cover;
 use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::queue::Group;
 use super::turn::Turn;
-use super::{Addressee, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for};
+use super::{Addressee, PATIENCE, QUOTA_MARK, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for};
 use crate::keyspace::{Execution, ExecutionStart, Experience, ForkedRun, LockTimes, SourcePin};
 use crate::net::Moment;
 use crate::node::memory::permits::{COPIES, CROSS_SHARD_COPIES, Permit};
@@ -26,7 +26,7 @@ use crate::protocol::internal::txn::{DecidedWrite, LockDecision, LockName, SlotL
 use crate::protocol::script::may_have_calls;
 use crate::protocol::wire::Wire;
 use crate::topology::catalog::SlotOwners;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{DatabaseSet, ShardId, Slot};
 
 /// An attempt with more rounds is slow by itself, and would hold its locks until the longest deadline. So it gets no extra time.
 const DELAYED_ROUNDS_MAX: u32 = 128;
@@ -353,15 +353,28 @@ impl TxnAttempt {
                 let owners = SlotOwners::new(context.catalog, moved.map(|slot| (slot, owner(slot))).collect());
                 let run = Box::new(self.execution.fork(context.keyspace, owners));
                 let step = ForkedStep::Run { attempt: self.name.attempt, run };
-                actions.0.push(TxnAction::Fork(TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)))));
+                let fork = TxnFork::new(step, self.fork.insert(ForkWait::new(context.now)));
+                actions.0.push(TxnAction::Fork(
+                    fork.paid_by(self.group.members.iter().map(|member| member.ticket).collect()),
+                ));
                 break;
             }
+            let began = (context.stopwatch)();
             let replies = self.execution.run_counting(context.keyspace, owner, context.subscribers);
+            self.charge_members((context.stopwatch)().since(began), actions);
             if !self.note_run(replies) {
                 return self.take_permits(context);
             }
         }
         Ok(())
+    }
+
+    /// Divides the time of a run among the members.
+    fn charge_members(&self, took: Duration, actions: &mut TxnActions) {
+        let members = &self.group.members;
+        if let Some(share) = took.checked_div(members.len() as u32).filter(|share| !share.is_zero()) {
+            actions.0.extend(members.iter().map(|member| TxnAction::Charge(member.ticket, share)));
+        }
     }
 
     /// Whether its run has panicked, and its members must be retried one by one to find the cause.
@@ -483,6 +496,12 @@ impl TxnAttempt {
                     let Some(times) = LockTimes::take(&mut answers) else { return AttemptFate::Fails(shard) };
                     self.times = self.times.and(times);
                 }
+                let mut full_databases = DatabaseSet::EMPTY;
+                if let [QUOTA_MARK, low, high, rest @ ..] = answers {
+                    full_databases = DatabaseSet(u16::from_le_bytes([*low, *high]));
+                    answers = rest;
+                }
+                self.execution.note_full_databases(part, full_databases);
                 self.execution.take_answers(part, shortage, answers);
             }
             TxnBody::Refused { .. } => return AttemptFate::Fails(shard),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use super::PATIENCE;
 use crate::keyspace::{ForkedPrepare, ForkedRun};
 use crate::net::Moment;
+use crate::node::answers::Ticket;
 
 /// Held by the lock or attempt that waits for a fork. Once it is dropped, for whatever reason, the fork is abandoned.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ impl ForkWait {
 pub struct TxnFork {
     waiter: Weak<Moment>,
     pub(super) step: ForkedStep,
+    payers: Vec<Ticket>,
 }
 
 #[derive(Debug)]
@@ -36,7 +38,16 @@ pub(super) enum ForkedStep {
 
 impl TxnFork {
     pub(super) fn new(step: ForkedStep, wait: &ForkWait) -> Self {
-        Self { waiter: Arc::downgrade(&wait.0), step }
+        Self { waiter: Arc::downgrade(&wait.0), step, payers: Vec::new() }
+    }
+
+    pub(super) fn paid_by(self, payers: Vec<Ticket>) -> Self {
+        Self { payers, ..self }
+    }
+
+    /// The requests whose users share the charge for its time. A participant knows none.
+    pub fn payers(&self) -> &[Ticket] {
+        &self.payers
     }
 
     /// Whether its lock or attempt still exists.

@@ -65,7 +65,7 @@ use crate::protocol::internal::txn::{TxnBody, TxnMessage, TxnStep, UnaddressedMe
 use crate::protocol::reports::transactions::TransactionsReport;
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
-use crate::topology::{Catalog, Level, LogIndex, LogTime, ReplicaId, ShardId, Slot, Term};
+use crate::topology::{Catalog, DatabaseSet, Level, LogIndex, LogTime, ReplicaId, ShardId, Slot, Term};
 
 /// The base interval for resending an unanswered message.
 const REPEAT: Duration = Duration::from_millis(50);
@@ -80,6 +80,8 @@ const AWAITED_MARK: u8 = u8::MAX;
 const OBSERVED_MARK: u8 = u8::MAX - 1;
 /// Follows those marks, and precedes the [times](crate::keyspace::LockTimes) of the lock. It needs feature level 9.
 const TIMES_MARK: u8 = u8::MAX - 2;
+/// Follows the times, and precedes the databases that have reached their allowances. Only a cluster at feature level 9 has quotas.
+const QUOTA_MARK: u8 = u8::MAX - 3;
 
 /// The extra time allowed for transmitting a message of this size.
 const fn time_for(bytes: usize) -> Duration {
@@ -107,6 +109,10 @@ pub struct TxnContext<'a> {
     pub round_trip: Duration,
     /// The resource shortage that rejects writes that add data, if any.
     pub shortage: Option<Shortage>,
+    /// The databases that have reached their allowances.
+    pub full_databases: DatabaseSet,
+    /// A clock that also runs during a turn, for charging users.
+    pub stopwatch: &'a dyn Fn() -> Moment,
     /// The node's free memory.
     pub room_bytes: u64,
     /// How much the shard may grow without its leader having foreseen it. `None` if the node has no memory limit.
@@ -184,6 +190,8 @@ pub enum TxnAction {
     Reply(Ticket, Vec<u8>),
     /// Refuse this request.
     Refuse(Ticket, RefusalReason),
+    /// Charges a request's user for this time.
+    Charge(Ticket, Duration),
     /// Redirect this request: the slot that stores its outcome is not served here.
     Elsewhere(Ticket, Slot, Moment),
     /// Process these requests of one client, which were waiting for a lock.

@@ -15,7 +15,8 @@ use super::fork::{ForkWait, ForkedStep, TxnFork};
 use super::rounds::{Obstacles, StagedLocks};
 use super::waiting::{Claim, Claimant, LockRequest, WaitingRoom};
 use super::{
-    AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, TIMES_MARK, TxnAction, TxnActions, TxnContext, time_for,
+    AWAITED_MARK, Addressee, OBSERVED_MARK, PATIENCE, QUOTA_MARK, TIMES_MARK, TxnAction, TxnActions, TxnContext,
+    time_for,
 };
 use crate::keyspace::{AwaitedKeys, ForkedPrepare, Garbage, Keyspace, Prepared, ScratchKeyspace, Step};
 use crate::net::Moment;
@@ -107,6 +108,10 @@ impl Tried {
         if context.level >= EXPIRY_WARNINGS_FROM {
             marks.push(TIMES_MARK);
             self.trial.times().put(&mut marks);
+        }
+        if !context.full_databases.is_empty() {
+            marks.push(QUOTA_MARK);
+            marks.extend(context.full_databases.0.to_le_bytes());
         }
         self.answers.splice(..0, marks);
         true

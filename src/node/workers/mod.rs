@@ -22,6 +22,7 @@
 
 mod admission;
 mod batches;
+mod cost_meter;
 mod engines;
 mod feeds;
 mod group_commit;
@@ -93,7 +94,8 @@ impl Job {
     pub fn run(self, engines: &Engines, now: impl Fn() -> Moment) {
         match self {
             Self::Fork(fork) => {
-                let done = fork.run();
+                let began = now();
+                let done = fork.run().timed(now().since(began));
                 engines.post(done.shard(), |it| it.engine.fork_done(done, it.now, it.wall, it.answers));
             }
             Self::Tier(job) => {
@@ -147,7 +149,7 @@ impl Worker {
     /// Measures how long reads and applied entries take. Without a clock, they count as instant.
     pub fn measure_with(&mut self, clock: &Clock) {
         self.engine.measure_apply_with(clock.clone());
-        self.replies.measure_reads_with(clock.clone());
+        self.replies.measure_with(clock);
     }
 
     pub const fn index(&self) -> usize {

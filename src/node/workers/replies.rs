@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use slab::Slab;
 
+use super::cost_meter::CostMeter;
 use super::feeds::{FeedSteps, queue_frame};
 use super::read_budget::ReadBudget;
 use super::refused::Refused;
@@ -22,6 +23,7 @@ use crate::protocol::errors;
 use crate::protocol::internal::control::ControlReply;
 use crate::protocol::internal::frame::{Kind, Refusal, RefusalReason, ReplyHead, put_body, put_message, put_numbered};
 use crate::protocol::internal::pubsub::{FeedPosition, FromHub, Topics};
+use crate::topology::gates::TENANTS_FROM;
 use crate::topology::{LogIndex, ReplicaId, ShardId, SlotLocation};
 
 /// Unsent bytes above which a proxy's reads are refused. Its heartbeats and writes are still read.
@@ -86,6 +88,7 @@ pub struct Replies {
     arriving: Option<(u32, u64)>,
     feeds: FeedSteps,
     read_budget: ReadBudget,
+    costs: CostMeter,
     /// For redirecting operators.
     homes: Arc<Homes>,
 }
@@ -101,14 +104,16 @@ impl Replies {
             arriving: None,
             feeds: FeedSteps::default(),
             read_budget: ReadBudget::default(),
+            costs: CostMeter::default(),
             homes: Arc::default(),
         };
         replies.open(&Arc::clone(replies.engines.own_port()));
         replies
     }
 
-    pub(super) fn measure_reads_with(&mut self, clock: Clock) {
-        self.read_budget = ReadBudget::new(clock);
+    pub(super) fn measure_with(&mut self, clock: &Clock) {
+        self.read_budget = ReadBudget::new(clock.clone());
+        self.costs = CostMeter::new(clock.clone());
     }
 
     pub(super) fn follow_homes(&mut self, homes: &Arc<Homes>) {
@@ -297,6 +302,21 @@ impl Answers for Replies {
     fn read_nothing(&mut self, ticket: Ticket) {
         if let Some(line) = self.write_to(ticket).filter(|line| line.outlet.tracks_reads()) {
             FromHub::ReadNothing { request: ticket.id }.frame(line.out.buffer());
+        }
+    }
+
+    fn stopwatch(&self) -> Moment {
+        self.costs.now()
+    }
+
+    fn charge(&mut self, ticket: Ticket, took: Duration) {
+        if let Some(charged) = self.costs.add(took)
+            && self
+                .line(ticket)
+                .is_some_and(|it| it.outlet.dialect == Dialect::Proxy && it.outlet.level >= TENANTS_FROM)
+            && let Some(line) = self.write_to(ticket)
+        {
+            put_numbered(line.out.buffer(), Kind::Cost, ticket.id, &(charged.as_micros() as u64).to_le_bytes());
         }
     }
 

@@ -13,7 +13,9 @@ use crate::net::Moment;
 use crate::protocol::access::{Denial, denial_in_script};
 use crate::protocol::command::{CommandSpec, Flag};
 use crate::protocol::errors;
-use crate::protocol::resp::request::Args;
+use crate::protocol::internal::pubsub::{KEY_CHANNELS, event_subject};
+use crate::protocol::resp::reply_scan::{array, bulk};
+use crate::protocol::resp::request::{Args, request_of};
 use crate::proxy::process::{
     AccessControl, ClientId, ClientRef, Credential, Env, FailedLogins, Incident, Users, UsersSource, tell_incident,
 };
@@ -164,6 +166,25 @@ impl<B: BackendState> Core<B> {
     #[cold]
     pub fn note_visitor(&self, id: ClientId) {
         note_visitors(|| std::iter::once(&self.clients[id]), &self.env.process().access, self.env.now());
+    }
+
+    /// Whether a subscriber may receive an event that names this key.
+    pub fn may_hear_of(&self, id: ClientId, database: u8, key: &[u8]) -> bool {
+        let seat = self.clients[id].session.seat();
+        seat.map_or(!self.guard.has_users(), |seat| seat.user.rights.allows_reading(database, key))
+    }
+
+    /// Removes from a reply to `PUBSUB CHANNELS` the channels that are named after keys which the client may not read. `None` if there
+    /// are none, or if it is another reply.
+    pub fn hide_key_channels(&self, id: ClientId, reply: &[u8]) -> Option<Vec<u8>> {
+        memchr::memmem::find(reply, KEY_CHANNELS).filter(|_| self.guard.has_users())?;
+        let channels: Vec<&[u8]> = array(reply)?.into_iter().map(bulk).collect::<Option<_>>()?;
+        let is_shown = |channel: &&&[u8]| {
+            let subject = event_subject(channel, b"").filter(|_| channel.starts_with(KEY_CHANNELS));
+            subject.is_none_or(|(database, key)| self.may_hear_of(id, database, key))
+        };
+        let shown = Vec::from_iter(channels.iter().filter(is_shown).copied());
+        (shown.len() < channels.len()).then(|| request_of(&shown))
     }
 
     /// Records that a stranger without a login is told `DENIED`.

@@ -28,7 +28,7 @@ pub use self::client::{Client, Hangup, MemoryTurn};
 pub use self::codec::{ClientProtocol, Codec};
 pub use self::core::{BackendState, Core};
 pub use self::inbox::room_behind;
-pub use self::load::sampling::{RequestSampler, count_for_user, count_sample};
+pub use self::load::sampling::{RequestSampler, charge_user, count_for_user, count_sample};
 pub use self::load::slow::{is_secret, log_large, log_slow};
 pub use self::outbox::{KEPT_BYTES_MAX, Outbox, SLICES_MAX};
 pub use self::pause::ClientPause;

@@ -154,6 +154,12 @@ impl Session {
         self.database
     }
 
+    /// The database of its next request, which a `SELECT` in its transaction may have changed.
+    #[inline]
+    pub fn next_database(&self) -> u8 {
+        self.transaction().and_then(Transaction::selection).map_or(self.database, |queued| queued.database.number())
+    }
+
     pub const fn reads(&self) -> ReadLevel {
         self.reads
     }

@@ -13,6 +13,11 @@ const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 const LOG_ENTRIES: i64 = 10;
 
+/// The number of a selector's fields in `ACL GETUSER`. It has Valkey's `databases` only if it is restricted to some.
+const fn field_count(selector: &Selector) -> usize {
+    if selector.denied_databases.is_empty() { 3 } else { 4 }
+}
+
 impl Call<'_, '_> {
     pub(super) fn auth(&mut self) -> ConnectionAction {
         let (args, default) = (self.args, DEFAULT_USER.as_bytes());
@@ -125,7 +130,7 @@ impl Call<'_, '_> {
             Ok(spec) | Err(CommandError::WrongArity(spec)) => spec,
             Err(_) => return self.error_quoting("ERR Command '", request.name(), "' not found"),
         };
-        match user.rights.check(spec, request).err().filter(|denial| !denial.is_of_command()) {
+        match user.rights.check(spec, request, self.session.database()).err().filter(|denial| !denial.is_of_command()) {
             None => self.reply.ok(),
             Some(denial @ (Denial::Key(_) | Denial::Channel(_))) => {
                 let (kind, object) = denial.object(spec, request);
@@ -150,7 +155,7 @@ impl Call<'_, '_> {
     fn acl_user(&mut self) {
         let Some(user) = self.context.users.get(self.args.get(2)) else { return self.reply.null() };
         let (rules, flags) = (&user.config.rules, user.config.rules.flags());
-        self.reply.map(6);
+        self.reply.map(3 + field_count(&rules.root));
         self.reply.bulk(b"flags");
         self.reply.set(flags.len());
         flags.iter().for_each(|flag| self.reply.bulk(flag.as_bytes()));
@@ -160,7 +165,7 @@ impl Call<'_, '_> {
         self.reply.bulk(b"selectors");
         self.reply.array(rules.selectors.len());
         for selector in &rules.selectors {
-            self.reply.map(3);
+            self.reply.map(field_count(selector));
             self.selector_fields(selector);
         }
     }
@@ -171,6 +176,9 @@ impl Call<'_, '_> {
             ("keys", selector.keys_text().as_bytes()),
             ("channels", selector.channels_text().as_bytes()),
         ]);
+        if !selector.denied_databases.is_empty() {
+            self.text_fields([("databases", selector.databases_text().as_bytes())]);
+        }
     }
 
     fn acl_log(&mut self) {

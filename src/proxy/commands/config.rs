@@ -105,6 +105,10 @@ impl Call<'_, '_> {
                 Ok(value) if !parameters.follows(name) && self.memory_parameter(name).is_some() => {
                     let is_lifted = name == MEMORY_LIMIT && value == "0" && !self.has_configured_limit();
                     if !is_lifted && self.memory_parameter(name) != Some(value) {
+                        if name == EVICTION_POLICY && self.is_spared() {
+                            let reason = "this database loses no keys, because `evict` in shards.toml leaves it out";
+                            return self.config_failed(name.as_bytes(), reason);
+                        }
                         unchanged = Some(name);
                     }
                 }
@@ -140,9 +144,14 @@ impl Call<'_, '_> {
                 report.cgroup = report.cgroup.filter(|_| own == 0);
                 Some(lower_limit(own, report.limit_bytes()).to_string())
             }
-            EVICTION_POLICY => Some(memory().config.policy.name().to_owned()),
+            EVICTION_POLICY => Some(memory().config.policy_of(self.session.database()).name().to_owned()),
             _ => None,
         }
+    }
+
+    /// Whether the selected database is outside `evict`.
+    fn is_spared(&self) -> bool {
+        self.context.process_info.server_stats().memory.config.spared().has(self.session.database())
     }
 
     /// Whether the cluster or a node has a memory limit other than one derived from a cgroup.

@@ -101,6 +101,7 @@ impl Call<'_, '_> {
             since_reset(&mut server_stats.memory.evicted_keys, &self.context.server_state.evicted_before);
             since_reset(&mut server_stats.memory.expired_keys, &self.context.server_state.expired_before);
         }
+        server_stats.memory.config.policy = server_stats.memory.config.policy_of(self.session.database());
         server_stats.last_save = self.last_save_of(&server_stats);
         server_stats.clients_max = server_stats.clients_max.min(self.context.server_state.parameters.clients_max());
         server_stats.pontoon.push(("reads_of_this_connection".into(), self.session.reads().name().into()));
@@ -148,7 +149,9 @@ impl Call<'_, '_> {
     fn may_know_keys(&self) -> bool {
         let monitor = lookup(b"monitor").expect("MONITOR is a command");
         let rights = self.session.seat().map(|seat| &seat.user.rights);
-        rights.is_some_and(|rights| rights.allows_prefix(b"") || rights.check(monitor, self.args).is_ok())
+        rights.is_some_and(|rights| {
+            rights.allows_prefix(b"") || rights.check(monitor, self.args, self.session.database()).is_ok()
+        })
     }
 }
 

@@ -21,7 +21,7 @@ impl Session {
         let nodes = cluster.subcommands.iter().find(|spec| spec.own_name() == "nodes").expect("it has NODES");
         let (request, mut spans) = (request_of(&[b"CLUSTER", b"NODES"]), Vec::new());
         parse_array(&request, &mut spans).expect("it was written as a request");
-        let allows = |seat: &Seat| seat.user.rights.check(nodes, Args::new(&request, &spans)).is_ok();
+        let allows = |seat: &Seat| seat.user.rights.check(nodes, Args::new(&request, &spans), self.database()).is_ok();
         self.seat().map_or(!users.needs_login_of(self.is_stranger()), allows)
     }
 }

@@ -207,6 +207,9 @@ impl Router {
         if catalog.is_none() && (request.is_some() || spec.id == CommandId::Info) {
             return self.core.postpone_within(id, memory::TIMEOUT + links.round_trip() * 2);
         }
+        let database = self.core.clients[id].session.database();
+        let is_spared = catalog.as_ref().is_some_and(|catalog| catalog.memory.config.spared().has(database));
+        let request = if is_spared { request.and_then(MemoryRequest::without_policy) } else { request };
         let Some(request) = request else { return Ok(()) };
         let now = self.core.env.now();
         let next = match poll.map(|poll| poll.advance(request, catalog.as_deref(), links, now)) {

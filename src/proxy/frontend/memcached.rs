@@ -293,5 +293,5 @@ fn overwrites(spec: &CommandSpec, args: Args<'_>) -> bool {
 }
 
 fn has_rights(session: &Session, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-    session.seat().is_some_and(|seat| seat.user.rights.check(spec, args).is_ok())
+    session.seat().is_some_and(|seat| seat.user.rights.check(spec, args, session.database()).is_ok())
 }

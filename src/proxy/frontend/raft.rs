@@ -12,10 +12,10 @@ use super::sync::handle_sync;
 use crate::keyspace::is_search;
 use crate::net::Moment;
 use crate::protocol::command::{CommandError, CommandId, CommandSpec, Route, resolve};
-use crate::protocol::internal::frame::{Kind, RawFrame, Refusal, ReplyHead};
+use crate::protocol::internal::frame::{Kind, RawFrame, Refusal, ReplyHead, split_numbered};
 use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
-use crate::proxy::clients::{Acceptance, Recourse, RequestKey};
+use crate::proxy::clients::{Acceptance, Recourse, RequestKey, charge_user};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
 use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, rounds, split_if_refused};
 use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
@@ -330,6 +330,10 @@ impl Frontend<RaftShards> {
             }
             Kind::Refusal if open => {
                 self.router.backend.receive_refusal(&mut self.router.core, node, Refusal::decode(payload)?)
+            }
+            Kind::Cost if open => {
+                let (id, rest) = split_numbered(payload)?;
+                charge_user(&mut self.router.core, id, split_numbered(rest)?.0);
             }
             Kind::Orphan if open => self.router.backend.receive_orphan_answer(&mut self.router.core, payload)?,
             Kind::Messages if open => self.features.pubsub.receive(&mut self.router, node, payload)?,

@@ -144,8 +144,11 @@ fn wanted(request: MemoryRequest, present: &MemoryReport) -> Result<MemoryConfig
     };
     let config =
         MemoryConfig { limit_bytes, policy: request.policy.unwrap_or(present.config.policy), ..present.config };
-    if !config.is_consistent() {
+    if !config.fits_disk() {
         return Err(errors::outside_disk_limit(config.disk_bytes));
+    }
+    if let Some(database) = config.evicted_quota() {
+        return Err(errors::evicted_quota(database));
     }
     let after = MemoryReport { config, ..*present };
     // Zero removes the cluster's limit even where a limit that is derived from a cgroup remains.
@@ -164,7 +167,7 @@ mod tests {
 
     #[test]
     fn config_set_keeps_disk_and_a_limit_that_fits_it() {
-        let config = MemoryConfig { limit_bytes: 100, disk_bytes: 1000, policy: EvictionPolicy::Noeviction };
+        let config = MemoryConfig { limit_bytes: 100, disk_bytes: 1000, ..MemoryConfig::default() };
         let present = MemoryReport { config, own_limit_bytes: 500, ..MemoryReport::default() };
         let set = |limit_bytes, policy| wanted(MemoryRequest { limit_bytes, policy }, &present);
         let policy = EvictionPolicy::AllkeysLru;

@@ -41,6 +41,12 @@ impl MemoryRequest {
         ParameterKind::Events.fit(args.get(at + 1), "").ok()
     }
 
+    /// The request of a connection whose database never loses keys. That cannot change the policy of the others: `noeviction` is in effect
+    /// for it already, and any other policy is refused.
+    pub fn without_policy(self) -> Option<Self> {
+        (!self.policy.is_some_and(EvictionPolicy::evicts)).then_some(Self { policy: None, ..self })
+    }
+
     pub const fn sets(&self) -> bool {
         self.limit_bytes.is_some() || self.policy.is_some()
     }

@@ -57,7 +57,7 @@ pub use self::stats::load::hot_keys::SAMPLE_ONE_IN;
 pub use self::stats::load::{LOOK_EVERY, LoadMeter};
 pub use self::stats::metrics::rows::{PROCESS_COUNTERS, PROCESS_GAUGES, WORKER_COUNTERS, WORKER_GAUGES, WorkerStats};
 pub use self::stats::metrics::{
-    BucketCounts, CommandClass, Counter, Latencies, NodeStats, Outcome, ReadStats, ShardStats,
+    BucketCounts, CommandClass, Counter, Latencies, NodeStats, Outcome, ReadStats, ShardStats, UserStats,
 };
 pub use self::stats::process::{Process, client_id_base};
 pub use self::stats::server_stats::{ClientView, CommandCount, ConnectionInfo, ServerStats, address_text};

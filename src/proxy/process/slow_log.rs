@@ -9,6 +9,7 @@ use crate::protocol::command::command_of;
 use crate::protocol::reports::measures::{SlowReport, key_text};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::{Args, write_array};
+use crate::topology::config::DEFAULT_USER;
 use crate::topology::{LogTime, ShardName};
 
 /// Arguments of a slow request that are kept; the last says how many more there were.
@@ -35,6 +36,7 @@ struct Entry {
     args: KeptArgs,
     address: Option<SocketAddr>,
     name: Vec<u8>,
+    user: String,
     waited_for: WaitedFor,
     shard: Option<ShardName>,
 }
@@ -48,6 +50,7 @@ pub struct SlowRequest<'a> {
     pub wall: LogTime,
     pub address: Option<SocketAddr>,
     pub name: &'a [u8],
+    pub user: &'a str,
     /// What took the time.
     pub waited_for: WaitedFor,
     /// The shard that it was sent to, if any.
@@ -60,11 +63,12 @@ impl SlowLog {
         let mut ring = self.ring();
         let id = ring.next_id;
         ring.next_id += 1;
-        let SlowRequest { args, measure, wall, address, name, waited_for, shard } = request;
+        let SlowRequest { args, measure, wall, address, name, user, waited_for, shard } = request;
         // Behind deep pipelines or distant nodes, every request is slow. So the oldest entry's buffers are reused.
         let is_full = ring.newest_first.len() >= entries_max;
         let oldest = if is_full { ring.newest_first.pop_back() } else { None };
-        let (mut kept, mut kept_name) = oldest.map(|entry| (entry.args, entry.name)).unwrap_or_default();
+        let (mut kept, mut kept_name, mut kept_user) = oldest.map(|it| (it.args, it.name, it.user)).unwrap_or_default();
+        user.clone_into(&mut kept_user);
         kept.replace(args);
         name.clone_into(&mut kept_name);
         ring.newest_first.push_front(Entry {
@@ -74,6 +78,7 @@ impl SlowLog {
             args: kept,
             address,
             name: kept_name,
+            user: kept_user,
             waited_for,
             shard,
         });
@@ -115,7 +120,10 @@ impl SlowLog {
             reply.array(args.len());
             args.iter().for_each(|arg| reply.bulk(arg));
             reply.bulk(address_text(entry.address).as_bytes());
-            reply.bulk(&entry.name);
+            match entry.named_user().filter(|_| entry.name.is_empty()) {
+                Some(user) => reply.bulk(format!("user={user}").as_bytes()),
+                None => reply.bulk(&entry.name),
+            }
         }
     }
 
@@ -125,6 +133,10 @@ impl SlowLog {
 }
 
 impl Entry {
+    fn named_user(&self) -> Option<&str> {
+        Some(self.user.as_str()).filter(|user| *user != DEFAULT_USER)
+    }
+
     /// Resolves the command and key at report time, so that workers need not do it for every entry.
     fn report(&self) -> SlowReport {
         let (command, key) = self.args.subject.clone().unwrap_or_else(|| {
@@ -139,6 +151,7 @@ impl Entry {
             key,
             shard: self.shard.clone(),
             client: address_text(self.address),
+            user: self.named_user().map(str::to_owned),
             waited_for: self.waited_for.words().to_owned(),
         }
     }
@@ -272,11 +285,21 @@ mod tests {
             parse_array(&bytes, &mut spans).unwrap();
             let (args, waited_for) = (Args::new(&bytes, &spans), WaitedFor::Log);
             log.push(
-                SlowRequest { args, measure: 1, wall: LogTime(1), address: None, name: b"", waited_for, shard: None },
+                SlowRequest {
+                    args,
+                    measure: 1,
+                    wall: LogTime(1),
+                    address: None,
+                    name: b"",
+                    user: "shop",
+                    waited_for,
+                    shard: None,
+                },
                 1,
             );
             let report = log.newest(1).remove(0);
             assert_eq!((&*report.command, report.key.as_deref()), (command, Some("k0")));
+            assert_eq!(report.user.as_deref(), Some("shop"));
         }
     }
 }

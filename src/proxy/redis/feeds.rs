@@ -207,6 +207,15 @@ pub fn parse_message(message: &[u8]) -> Option<(SubscriptionKind, &[u8])> {
     Some((kind, string(&mut rest)?))
 }
 
+/// The channel and the body of a message.
+pub fn message_parts(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = &message[memchr::memchr(b'\n', message)? + 1..];
+    if string(&mut rest)? == b"pmessage" {
+        string(&mut rest)?;
+    }
+    Some((string(&mut rest)?, string(&mut rest)?))
+}
+
 fn string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let bytes = rest.strip_prefix(b"$")?;
     let line_end = memchr::memchr(b'\r', bytes)?;

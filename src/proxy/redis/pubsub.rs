@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::feeds::parse_message;
+use super::feeds::{message_parts, parse_message};
 use super::group::first_line;
 use super::link::Use;
 use super::subscriptions::SubscriptionKind;
@@ -10,6 +10,7 @@ use super::{Core, RedisShards, Router};
 use crate::net::Moment;
 use crate::protocol::command::CommandSpec;
 use crate::protocol::errors;
+use crate::protocol::internal::pubsub::event_subject;
 use crate::protocol::internal::transaction::next_request;
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{elements, integer, is_error};
@@ -19,6 +20,15 @@ use crate::proxy::leaders::LinkError;
 use crate::proxy::process::{ClientId, Env};
 use crate::proxy::routing::{Backend, ShardMap};
 use crate::topology::Slot;
+
+/// Whether a subscriber may receive a message that could be a server's event, and so name a key.
+fn may_receive(core: &Core, client: ClientId, channel: &[u8], body: &[u8]) -> bool {
+    // The events about fields have several formats, so only a user of all keys gets them.
+    if channel.starts_with(b"__subkey") {
+        return core.clients[client].session.seat().is_some_and(|seat| seat.user.rights.allows_prefix(b""));
+    }
+    event_subject(channel, body).is_none_or(|(database, key)| core.may_hear_of(client, database, key))
+}
 
 impl RedisShards {
     /// Opens the missing feeds. Returns the groups that currently refuse connections.
@@ -144,8 +154,12 @@ impl RedisShards {
         }
         // Messages may still be in flight after the last unsubscribe.
         let Some(subscribers) = self.subscriptions.subscribers(kind, name) else { return Ok(()) };
-        core.env.stats().messages.add(subscribers.len() as u64);
+        let parts = message_parts(body).filter(|(channel, _)| core.guard.has_users() && channel.starts_with(b"__"));
         for &client in subscribers {
+            if parts.is_some_and(|(channel, body)| !may_receive(core, client, channel, body)) {
+                continue;
+            }
+            core.env.stats().messages.add(1);
             if core.clients.push(client, body, shared, core.env.now()) > UNREAD_BYTES_MAX {
                 tracing::warn!(
                     client = core.clients[client].serial,
@@ -270,7 +284,8 @@ impl Router {
     }
 }
 
-/// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts shared subscriptions once. `None` for any other request.
+/// Corrects a server's reply to `PUBSUB NUMSUB` or `SHARDNUMSUB`, which counts shared subscriptions once, or to `PUBSUB CHANNELS`,
+/// which may name keys. `None` if it needs no change.
 #[inline(never)]
 pub(super) fn recount_subscribers(core: &Core, key: RequestKey, reply: &[u8]) -> Option<Vec<u8>> {
     const NAME: &[u8] = b"\n$6\r\npubsub\r";
@@ -278,6 +293,9 @@ pub(super) fn recount_subscribers(core: &Core, key: RequestKey, reply: &[u8]) ->
     request[memchr::memchr(b'\n', request)?..].get(..NAME.len()).filter(|name| name.eq_ignore_ascii_case(NAME))?;
     let mut spans = Vec::new();
     let args = Args::new(next_request(&mut request, &mut spans)?, &spans);
+    if args.is(1, "channels") {
+        return core.hide_key_channels(core.requests[key].client, reply);
+    }
     let is_sharded = args.is(1, "shardnumsub");
     let pairs = elements(reply);
     if !is_sharded && !args.is(1, "numsub") || pairs.len() != 2 * (args.len() - 2) {

@@ -7,9 +7,9 @@ use super::oversize;
 use super::router::Router;
 use crate::net::Moment;
 use crate::protocol::access::{Denial, Rights};
-use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route};
+use crate::protocol::command::{Category, CommandId, CommandSpec, Flag, Route, command_of};
 use crate::protocol::errors;
-use crate::protocol::resp::request::{Args, parse_array};
+use crate::protocol::resp::request::{Args, parse_array, request_of};
 use crate::proxy::clients::{Acceptance, Client, PortRole};
 use crate::proxy::process::{ClientId, Credential, Seat, User, UsersSource};
 use crate::topology::config::DEFAULT_USER;
@@ -22,14 +22,14 @@ impl<B: Backend> Router<B> {
     #[inline(never)]
     pub fn authorize(&mut self, id: ClientId, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Acceptance> {
         let client = &mut self.core.clients[id];
-        let role = client.session.role();
+        let (role, database) = (client.session.role(), client.session.next_database());
 
         let Some(seat) = client.session.seat_mut() else { return self.authorize_anonymous(id, spec, args) };
         if let Some(turn) = seat.waits_until(self.core.env.now()) {
             self.core.guard.throttle(client.reference(id), turn);
             return Err(Acceptance::Later);
         }
-        match seat.user.rights.check(spec, args) {
+        match seat.user.rights.check(spec, args, database) {
             Ok(()) if B::HAS_EXTERNAL_SERVERS && escapes_rules(&seat.user, spec) => {
                 Err(self.deny(id, spec, args, None))
             }
@@ -181,18 +181,23 @@ impl<B: Backend> Router<B> {
         self.may_stay(id, &user) && may_listen(&user.rights)
     }
 
-    /// Whether the user's rights still allow the client's blocking command, tracked prefixes and subscriptions.
+    /// Whether the user's rights still allow the client's blocking command, tracked prefixes, `MONITOR` and subscriptions.
     fn may_stay(&self, id: ClientId, user: &User) -> bool {
+        let database = self.core.clients[id].session.database();
         let may_wait = self.core.clients[id].blocked().is_none_or(|request| {
             let (body, mut spans) = (self.core.requests[request].body(), Vec::new());
             parse_array(body, &mut spans).is_ok() && {
                 let args = Args::new(body, &spans);
-                self.backend.resolve(args).is_ok_and(|spec| user.rights.check(spec, args).is_ok())
+                self.backend.resolve(args).is_ok_and(|spec| user.rights.check(spec, args, database).is_ok())
             }
         });
         let tracking = self.core.clients[id].session.tracking();
         let may_track = tracking.iter().flat_map(|it| &it.prefixes).all(|prefix| user.rights.allows_prefix(prefix));
-        may_wait && may_track && self.backend.may_listen(&self.core, id, &user.rights)
+        let may_monitor = !self.core.clients[id].session.is_monitor() || {
+            let (request, mut spans) = (request_of(&[b"MONITOR"]), Vec::new());
+            command_of(&request, &mut spans).is_some_and(|(spec, args)| user.rights.check(spec, args, database).is_ok())
+        };
+        may_wait && may_track && may_monitor && self.backend.may_listen(&self.core, id, &user.rights)
     }
 }
 

@@ -124,7 +124,18 @@ impl ProxyCollector {
         gauge_family(encoder, "user_old_password_connections", help, &by_user(|it| it.old_password))?;
         family(encoder, "user_rejected", "Logins refused at the connection limit, by user", by_user(|it| it.rejected))?;
         family(encoder, "user_throttled", "Requests delayed by the rate limit, by user", by_user(|it| it.throttled))?;
-        family(encoder, "user_denied", "Requests denied by ACL rules, by user", by_user(|it| it.denied))
+        family(encoder, "user_denied", "Requests denied by ACL rules, by user", by_user(|it| it.denied))?;
+        let of_each = |totals: BTreeMap<String, u64>| -> BTreeMap<Labels, u64> {
+            let names = users.iter().map(|user| &user.config.name);
+            names.map(|name| (vec![("user", name.clone())], totals.get(name).copied().unwrap_or(0))).collect_map()
+        };
+        family(encoder, "user_requests", "Requests, by user", of_each(self.0.sum_by_user(|user| &user.requests)))?;
+        let help = "Time that nodes spent on scripts, transactions, searches and slow requests, by user";
+        let mut metric = encoder.encode_descriptor("user_node_seconds", help, None, MetricType::Counter)?;
+        for (labels, microseconds) in &of_each(self.0.sum_by_user(|user| &user.node_us)) {
+            metric.encode_family(labels)?.encode_counter::<NoLabelSet, _, u64>(&(*microseconds as f64 / 1e6), None)?;
+        }
+        Ok(())
     }
 
     fn latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), Error> {

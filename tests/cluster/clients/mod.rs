@@ -18,6 +18,7 @@ mod nesting;
 mod pipelines;
 mod plain;
 mod scripts;
+mod sharing;
 mod streams;
 mod tasks;
 mod transactions;

@@ -26,6 +26,21 @@ fn log_in(proxy: &Proxy, words: &str) -> Client {
 }
 
 #[test]
+fn a_servers_events_name_only_the_keys_that_a_user_may_read() {
+    let server = RedisServer::start(&["--notify-keyspace-events", "KEA"]);
+    let proxy = Proxy::start(&file(1, "", &[&[&server]]), &[]);
+    assert!(user(&proxy.path(), "add jobs --db 1").unwrap_err().contains("only a cluster of nodes"));
+    let login = format!("shop {}", user(&proxy.path(), "add shop ~shop:* &*").unwrap());
+    let [mut listener, mut other] = [(); 2].map(|()| log_in(&proxy, &login));
+    listener.ask("PSUBSCRIBE __key*");
+    assert_eq!(server.client().ask("MSET secret 1 shop:a 1"), "+OK");
+    assert!(listener.reply().contains("__keyspace@0__:shop:a") && listener.reply().ends_with("shop:a"));
+    let mut owner = server.client();
+    owner.ask("SUBSCRIBE __keyspace@0__:secret");
+    assert_eq!(other.ask("PUBSUB CHANNELS"), "*0");
+}
+
+#[test]
 fn keys_channels_and_scripts_are_guarded() {
     let server = RedisServer::start(&[]);
     let proxy = Proxy::start(&file(1, "", &[&[&server]]), &[]);

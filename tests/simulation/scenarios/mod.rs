@@ -10,5 +10,6 @@ pub mod gray;
 pub mod handoff;
 mod lost_shard;
 mod revert;
+mod sharing;
 mod story;
 pub mod voter;

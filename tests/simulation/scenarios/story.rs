@@ -45,18 +45,28 @@ impl Story {
         self.world.send_bytes(stream, 0, bytes_of(&words(line)));
     }
 
+    /// Sends a pipeline in one piece.
+    pub fn send_all(&mut self, stream: StreamId, lines: &[String]) {
+        self.world.send_bytes(stream, 0, lines.iter().flat_map(|line| bytes_of(&words(line))).collect());
+    }
+
     pub fn has_reply(&self, stream: StreamId) -> bool {
         replies::parse(&self.clients.scripted[&stream]).is_some()
     }
 
     pub fn reply(&mut self, stream: StreamId) -> Reply {
+        self.outcome(stream).unwrap_or_else(|text| panic!("{text}: {:#?}", standing(&self.world)))
+    }
+
+    /// The next reply, or the text of its error.
+    pub fn outcome(&mut self, stream: StreamId) -> Result<Reply, String> {
         self.until("a request is answered", |it| it.has_reply(stream));
         let input = self.clients.scripted.get_mut(&stream).expect("it is connected");
         let (answer, length) = replies::parse(input).expect("just seen");
         input.drain(..length);
         match answer {
-            Answer::Value(reply) => reply,
-            Answer::Error(text) => panic!("{text}: {:#?}", standing(&self.world)),
+            Answer::Value(reply) => Ok(reply),
+            Answer::Error(text) => Err(text),
         }
     }
 

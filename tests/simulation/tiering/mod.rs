@@ -90,7 +90,9 @@ impl World {
 
     fn limit_disk(&mut self, disk_bytes: u64) {
         let (limit_bytes, policy) = (LIMIT_BYTES.min(disk_bytes), self.catalog.memory.config.policy);
-        self.propose(|draft| draft.memory = Some(MemoryConfig { limit_bytes, disk_bytes, policy }));
+        self.propose(|draft| {
+            draft.memory = Some(MemoryConfig { limit_bytes, disk_bytes, policy, ..MemoryConfig::default() })
+        });
     }
 
     /// Lowers `disk`, which is then the limit on data.

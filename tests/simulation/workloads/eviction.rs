@@ -39,7 +39,9 @@ pub fn squeeze(world: &mut World, clients: &mut Clients) {
     let policies = [EvictionPolicy::AllkeysLru, EvictionPolicy::AllkeysLfu, EvictionPolicy::AllkeysRandom];
     let policy = policies[world.random.below(policies.len())];
     if world.catalog.memory.config.has_disk() {
-        world.propose(|draft| draft.memory = Some(MemoryConfig { limit_bytes: 1, disk_bytes: 1, policy }));
+        world.propose(|draft| {
+            draft.memory = Some(MemoryConfig { limit_bytes: 1, disk_bytes: 1, policy, ..MemoryConfig::default() })
+        });
     } else {
         let (config, base) = (MemoryConfig { policy, ..MemoryConfig::default() }, world.catalog.memory.changed);
         world.decide(&CatalogCommand::SetMemory { change: MemoryChange { config, base } });

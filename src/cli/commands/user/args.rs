@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::flags::output::OutputFlag;
 use crate::cli::status::cluster_files::ClusterFiles;
+use crate::topology::DATABASE_NUMBERS;
 use crate::topology::flag_values::name;
 
 /// `pontoon user`.
@@ -72,6 +73,9 @@ pub struct UserSettings {
     pub account: Account,
     /// Rules as for ACL SETUSER, like "~shop:* -@write"; put `--` before an argument that starts with `-`
     pub rules: Vec<String>,
+    /// Confine the user to this database, in which a new user may also use KEYS and FLUSHDB; can be repeated
+    #[arg(long = "db", value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(..i64::from(DATABASE_NUMBERS)))]
+    pub databases: Vec<u8>,
     /// Maximum connections per proxy (0: no limit)
     #[arg(long)]
     pub connections: Option<u64>,

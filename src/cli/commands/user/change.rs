@@ -5,6 +5,7 @@ use anyhow::{Context, bail, ensure};
 use super::args::{Account, UserAction, UserSettings};
 use crate::net::Entropy;
 use crate::storage::text_file::read_password;
+use crate::topology::DatabaseSet;
 use crate::topology::config::{DEFAULT_USER, UserConfig, UserList};
 use crate::topology::password::PasswordHash;
 use crate::topology::rules::UserRules;
@@ -38,6 +39,9 @@ impl ChangedUsers {
                     "user `{name}` already exists: `pontoon user set` changes it"
                 );
                 let mut user = UserConfig { name, rules: UserRules::parse(APPLICATION)?, ..UserConfig::default() };
+                if !settings.databases.is_empty() {
+                    user.rules = user.rules.with("+keys +flushdb")?;
+                }
                 password = add(&mut user, settings)?;
                 users.push(user);
             }
@@ -98,9 +102,12 @@ fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<
 }
 
 fn set(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
-    let UserSettings { account, rules, connections, requests_per_second, unchecked_scripts } = settings;
+    let UserSettings { account, rules, databases, connections, requests_per_second, unchecked_scripts } = settings;
     apply(user, settings)?;
-    let is_bare = rules.is_empty() && connections.or(*requests_per_second).is_none() && unchecked_scripts.is_none();
+    let is_bare = rules.is_empty()
+        && databases.is_empty()
+        && connections.or(*requests_per_second).is_none()
+        && unchecked_scripts.is_none();
     match (&account.password_file, is_bare) {
         (Some(_), _) => user.rules.passwords.clear(),
         (None, false) => return Ok(None),
@@ -114,7 +121,18 @@ fn set(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<
 
 fn apply(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<()> {
     let limit = |given: Option<u64>, before| given.or(before).filter(|limit| *limit > 0);
+    let databases = DatabaseSet::from_iter(settings.databases.iter().copied());
+    if !databases.is_empty() {
+        let denials = FUNCTION_CHANGES.map(|command| format!("-{command}")).join(" ");
+        user.rules = user.rules.clone().with(&format!("db={databases} -script|flush {denials}"))?;
+    }
     user.rules = user.rules.clone().with(&settings.rules.join(" "))?;
+    ensure!(
+        databases.is_empty()
+            || user.rules.all_selectors().all(|it| it.denied_databases.includes(databases.complement())),
+        "the rules of user `{}` allow other databases than --db does: write `db={databases}` in each `(...)`, and after `reset`",
+        user.name
+    );
     user.connections = limit(settings.connections, user.connections);
     user.requests_per_second = limit(settings.requests_per_second, user.requests_per_second);
     user.unchecked_scripts = settings.unchecked_scripts.unwrap_or(user.unchecked_scripts);

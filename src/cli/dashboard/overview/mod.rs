@@ -23,6 +23,7 @@ use crate::cli::diagnosis::load::{ClusterLoad, Rates};
 use crate::cli::diagnosis::onsets::Onsets;
 use crate::cli::diagnosis::troubles::Trouble;
 use crate::cli::diagnosis::{ClusterFacts, Finding, Severity, StatusWithTroubles, findings};
+use crate::cli::status::databases::DatabaseStatus;
 use crate::cli::status::figures::{age, grouped, grouped_if_known, latency};
 use crate::cli::status::progress::MoveStatus;
 use crate::cli::status::report::{ReplicaView, StatusReport};
@@ -71,6 +72,9 @@ pub struct Overview {
     pub placement: Vec<PlacementLine>,
     #[serde(skip)]
     pub indexes: Option<IndexesLine>,
+    /// Empty if a spread database 0 has all keys, and no quota.
+    #[serde(skip)]
+    pub databases: Vec<DatabaseStatus>,
     /// Whether some shard has no replica that reported, so that lists of keys are incomplete.
     #[serde(skip)]
     pub lacks_shards: bool,
@@ -145,6 +149,9 @@ impl Overview {
             processes: process_lines(&facts),
             placement: placement::lines(&facts),
             indexes: IndexesLine::of(&facts),
+            databases: Some(DatabaseStatus::all(facts.gathered))
+                .filter(|all| DatabaseStatus::are_shown(all))
+                .unwrap_or_default(),
             lacks_shards: facts.insights.is_empty()
                 || status.shards.iter().any(|shard| match &shard.leader {
                     Some(leader) => !facts.insights.contains_key(leader),

@@ -33,6 +33,7 @@ impl Overview {
             lacks_shards: groups.iter().any(GroupStatus::is_silent),
             placement: Vec::new(),
             indexes: None,
+            databases: Vec::new(),
             remarks: status.logins.notice().into_iter().chain([status.promise.to_owned()]).collect(),
             status: raw(&StatusWithTroubles { status, troubles: &troubles }),
             troubles,

@@ -8,6 +8,7 @@ use super::placement::PlacementLine;
 use super::{Overview, ProcessLine, ShardLine};
 use crate::cli::diagnosis::Severity;
 use crate::cli::diagnosis::load::{ClusterLoad, PlacedHotKey, ProxiedSlow, Rates};
+use crate::cli::status::databases::DatabaseStatus;
 use crate::cli::status::figures::{age, grouped, grouped_if_known, latency, share, time};
 use crate::protocol::prose::size;
 use crate::topology::compact::CompactSort;
@@ -18,6 +19,7 @@ pub const SHARDS_SHOWN: usize = 50;
 const ROWS_SHOWN: usize = 10;
 /// The title prefix that marks a numeric column.
 const NUMBERS: char = '#';
+const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub struct TextTable {
@@ -92,10 +94,11 @@ impl Overview {
         let mut tables = vec![shards(&self.shards, find, has_disk), processes(&self.processes, find)];
         tables.extend(has_disk.then(|| stores(&self.processes, find)));
         tables.extend((!self.placement.is_empty()).then(|| placement(&self.placement, find)));
+        tables.extend((!self.databases.is_empty()).then(|| databases(&self.databases)));
         tables.extend(self.indexes.as_ref().map(indexes));
         if let Some(load) = &self.load {
             tables.extend([hot_keys(load), big_keys(load, self.lacks_shards), commands(load)]);
-            tables.extend((!load.users.is_empty()).then(|| users(load)));
+            tables.extend((!load.users.is_empty() || !load.user_node_us.is_empty()).then(|| users(load)));
             tables.extend([
                 slow(load, self.at_ms),
                 history(&self.events[..self.events.len().min(ROWS_SHOWN)], self.at_ms),
@@ -115,6 +118,8 @@ impl Overview {
         });
         let user =
             load.users.iter().max_by_key(|(_, rate)| **rate).map(|(name, rate)| format!("user {name} {}", part(*rate)));
+        let costliest = load.user_node_us.iter().max_by_key(|(_, us)| **us).filter(|(_, us)| **us >= SECOND_US / 100);
+        let costliest = costliest.map(|(name, us)| format!("user {name} {} of a CPU", cpu_share(*us)));
         let command = busiest(load.commands.iter()).into_iter().next();
         let command =
             command.map(|(name, rates)| format!("{} {}", command_name(name), part(rates.requests_per_second)));
@@ -123,7 +128,7 @@ impl Overview {
         let parts = load.shards.values().map(|rates| rates.requests_per_second).sum();
         let shard = shard.map(|(name, rates)| format!("shard {name} {}", share(rates.requests_per_second, parts)));
         let busy = [key, user, command, shard].into_iter().flatten().filter(|_| load.all.requests_per_second > 0);
-        let mut all: Vec<String> = busy.collect();
+        let mut all: Vec<String> = costliest.into_iter().chain(busy).collect();
         if all.is_empty() {
             all.push(or_unknown(load, "no requests").to_owned());
         }
@@ -358,20 +363,39 @@ fn commands(load: &ClusterLoad) -> TextTable {
     TextTable::new(("commands", "Commands"), columns, first(rows)).or_else(or_unknown(load, "no requests"))
 }
 
+fn databases(all: &[DatabaseStatus]) -> TextTable {
+    let row = |it: &DatabaseStatus| {
+        let place = it.shard.as_ref().map_or_else(|| "spread".to_owned(), ToString::to_string);
+        let (bytes, quota) = (or_empty(it.bytes.map(size)), or_empty(it.quota_bytes.map(size)));
+        let eviction = if it.is_evicted { "yes" } else { "" };
+        (Severity::Fine, [it.number.to_string(), place, grouped(it.keys), bytes, quota, eviction.to_owned()])
+    };
+    let columns = ["#database", "shard", "#keys", "#size", "#quota", "may lose keys"];
+    TextTable::new(("databases", "Databases"), columns, all.iter().map(row))
+}
+
+/// Formats microseconds per second as a share of one CPU, which may exceed 100%.
+fn cpu_share(microseconds: u64) -> String {
+    format!("{}%", (microseconds * 100).div_ceil(SECOND_US))
+}
+
+/// Those that keep the nodes busy come first, and then those with the most requests.
 fn users(load: &ClusterLoad) -> TextTable {
-    let mut users: Vec<_> = load.users.iter().collect();
-    users.compact_sort_by_key(|(_, rate)| Reverse(**rate));
-    let rows = users
-        .into_iter()
-        .map(|(name, rate)| [name.clone(), grouped(*rate), share(*rate, load.all.requests_per_second)]);
-    TextTable::new(("users", "Users"), ["user", "#requests/s", "#share"], first(rows))
+    let names: std::collections::BTreeSet<&String> = load.users.keys().chain(load.user_node_us.keys()).collect();
+    let figures = |name| (name, load.user_node_us.get(name).copied(), load.users.get(name).copied().unwrap_or(0));
+    let mut users = Vec::from_iter(names.into_iter().map(figures));
+    users.compact_sort_by_key(|(_, node_us, rate)| Reverse((node_us.unwrap_or(0) / (SECOND_US / 100), *rate)));
+    let rows = users.into_iter().map(|(name, node_us, rate)| {
+        [name.clone(), grouped(rate), share(rate, load.all.requests_per_second), or_empty(node_us.map(cpu_share))]
+    });
+    TextTable::new(("users", "Users"), ["user", "#requests/s", "#share", "#node CPU"], first(rows))
 }
 
 fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
     // Collapse similar requests, or one stalled pipeline would fill the table.
     let are_alike = |one: &ProxiedSlow, other: &ProxiedSlow| {
         let [one, other] = [one, other]
-            .map(|ProxiedSlow { request: it, .. }| (it.at_ms / 1000, &it.command, &it.shard, &it.waited_for));
+            .map(|ProxiedSlow { request: it, .. }| (it.at_ms / 1000, &it.command, &it.shard, &it.waited_for, &it.user));
         one == other
     };
     let row = |alike: &[ProxiedSlow]| {
@@ -380,9 +404,10 @@ fn slow(load: &ClusterLoad, now_ms: u64) -> TextTable {
             (time(request.at_ms, now_ms), latency(request.took_us), Some(alike.len() - 1).filter(|more| *more > 0));
         let (key, shard) = (or_empty(request.key.as_deref().map(key_name)), or_empty(request.shard.as_ref()));
         let (command, waited_for) = (command_name(&request.command), request.waited_for.clone());
-        [at, took, command, key, shard, waited_for, request.client.clone(), proxy.clone(), or_empty(more)]
+        let user = or_empty(request.user.as_ref());
+        [at, took, command, key, shard, waited_for, request.client.clone(), user, proxy.clone(), or_empty(more)]
     };
-    let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "proxy", "#similar"];
+    let columns = ["at", "#took", "command", "key", "shard", "waited for", "client", "user", "proxy", "#similar"];
     TextTable::new(
         ("slow", "Slow requests"),
         columns,

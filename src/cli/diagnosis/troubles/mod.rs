@@ -9,6 +9,7 @@ mod engines;
 mod indexes;
 mod poison;
 mod processes;
+mod quotas;
 mod requests;
 mod settings;
 mod shards;
@@ -68,6 +69,7 @@ impl ClusterFacts<'_> {
         all.extend(suspects::all(self));
         all.extend(engines::all(self));
         all.extend(indexes::all(self));
+        all.extend(quotas::all(self));
         all.extend(requests::all(self));
         all.extend(autopilot::all(self));
         all.extend(backup::all(self));

@@ -117,6 +117,9 @@ impl PlanEstimate {
         let replicas = gathered.catalog.iter().flat_map(|it| &it.shards).flat_map(|shard| shard.all_replicas());
         // A shard without a leader reports no keys, which does not mean that it has none.
         let is_uncounted = |shard| !usage.contains_key(&shard) && (total.keys > 0 || gathered.leader(shard).is_none());
+        let databases = DatabaseStatus::all(gathered);
+        let memory = plan.memory.or(gathered.catalog.as_ref().map(|catalog| catalog.memory.config));
+        let shared_eviction = memory.and_then(|config| DatabaseStatus::shared_eviction(&databases, &config));
         Self {
             replica_bytes: changed().map(copied).sum(),
             seconds_min: seconds(&plan, &load, gathered),
@@ -137,7 +140,7 @@ impl PlanEstimate {
             lacks_level: false,
             crowded_hosts: Vec::new(),
             forecast: None,
-            databases: DatabaseStatus::all(gathered).into_iter().filter_map(|database| database.warning).collect(),
+            databases: databases.into_iter().filter_map(|database| database.warning).chain(shared_eviction).collect(),
             load,
             total,
             plan,

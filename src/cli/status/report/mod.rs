@@ -57,6 +57,9 @@ pub struct StatusReport {
     pub catalog: Option<ShardStatus>,
     /// The databases that have keys.
     databases: Vec<DatabaseStatus>,
+    /// A warning that the eviction policy treats several databases alike.
+    #[serde(skip)]
+    shared_eviction: Option<String>,
     /// The task queues.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     queues: Vec<super::queues::QueueStatus>,
@@ -235,6 +238,9 @@ impl StatusReport {
             shards: catalog.map_or(Vec::new(), |c| c.data_shards().iter().map(|s| shard(gathered, c, s)).collect()),
             catalog: catalog.map(|c| shard(gathered, c, c.catalog_shard())),
             databases: DatabaseStatus::all(gathered),
+            shared_eviction: gathered.catalog.as_ref().and_then(|catalog| {
+                DatabaseStatus::shared_eviction(&DatabaseStatus::all(gathered), &catalog.memory.config)
+            }),
             queues: super::queues::all(gathered),
             script_steps: catalog.and_then(|c| c.script_limit()),
             changes: catalog.map_or_else(Vec::new, |c| {
@@ -328,6 +334,7 @@ impl StatusReport {
             .chain(self.progress.lines())
             .chain(changes)
             .chain(self.databases.iter().filter_map(|database| database.warning.clone()))
+            .chain(self.shared_eviction.clone())
             .chain(files)
             .chain(self.unheard.iter().map(ToString::to_string))
             .chain(self.upgrade.clone())

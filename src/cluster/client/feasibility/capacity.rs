@@ -78,13 +78,15 @@ impl NodeCapacity {
         };
         let policy = self.config.policy;
         let (hard_bound, is_tolerated) = match arrival {
-            // A volatile policy may find nothing to evict among the keys that arrive.
-            Arrival::Edit { gains_data: true } if !policy.evicts_all_keys() => (self.container_below_limit(), false),
+            // A volatile policy, or one for some databases, may find nothing to evict among the keys that arrive.
+            Arrival::Edit { gains_data: true } if !self.config.evicts_all_keys() => {
+                (self.container_below_limit(), false)
+            }
             Arrival::Edit { .. } => (None, policy.evicts()),
             // An edit can raise `limit`, so it does not stop a restore.
             Arrival::Restore { was_on_disk: false } if !self.config.has_disk() => (self.bound_beyond_file(), true),
             Arrival::Restore { .. } | Arrival::PutBack => (None, false),
-            Arrival::Recovery => (self.container(), policy.evicts_all_keys()),
+            Arrival::Recovery => (self.container(), self.config.evicts_all_keys()),
         };
         let refusal = hard_bound.and_then(|bound| beyond(bound, false)).filter(|overflow| !overflow.is_tolerated);
         refusal.or_else(|| beyond(self.effective_bound(), is_tolerated))
@@ -168,7 +170,8 @@ mod tests {
         ] {
             let [set_bytes, limit_bytes, disk_bytes, bytes] = sizes.map(|size: u64| size << 20);
             let own = OwnLimits::new(set_bytes, Some(CgroupShare::new(2048 << 20, 2)));
-            let capacity = NodeCapacity::new(own, MemoryConfig { policy, limit_bytes, disk_bytes });
+            let capacity =
+                NodeCapacity::new(own, MemoryConfig { policy, limit_bytes, disk_bytes, ..MemoryConfig::default() });
             let text = |it: Overflow| format!("{:?}{}", it.bound, if it.is_tolerated { "?" } else { "" });
             let verdicts = arrivals.map(|arrival| capacity.overflow(bytes, arrival).map_or("-".to_owned(), text));
             assert_eq!(verdicts.join(" "), expected, "{policy:?} {sizes:?}");

@@ -95,6 +95,9 @@ pub fn crowded_moves(after: &Catalog, reports: &[NodeReport], usage: &SlotUsages
     let evicts = config.policy.evicts() && !after.pauses_eviction();
     let effect = match evicts {
         true if config.policy.is_volatile() => "the move will evict keys, or wait if too few have an expiry",
+        true if !config.evicts_all_keys() => {
+            "the move will evict keys, or wait if the databases in `evict` have too few"
+        }
         true => "the move will evict keys",
         false => "the move will wait until you raise the limit or delete keys",
     };

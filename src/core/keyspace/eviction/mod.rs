@@ -117,13 +117,26 @@ impl Keyspace {
 
     /// The keys that the policy may evict, and their bytes if they are of average size.
     pub fn evictable(&self) -> Holding {
-        let (usage, hidden) = (self.usage(), self.keys_of(Database::HIDDEN));
-        let keys = match self.eviction.policy {
+        let (policy, spared) = (self.eviction.policy, self.sizing().spared);
+        let candidates = |all: u64, expiring: u64| match policy {
             EvictionPolicy::Noeviction => 0,
-            policy if policy.is_volatile() => usage.expires - hidden.expiring,
-            _ => usage.keys - hidden.all,
+            policy if policy.is_volatile() => expiring,
+            _ => all,
         };
-        Holding { keys, bytes: keys * self.counted_bytes().div_ceil(usage.keys.max(1)) }
+        if spared.is_empty() {
+            let (usage, hidden) = (self.usage(), self.keys_of(Database::HIDDEN));
+            let keys = candidates(usage.keys - hidden.all, usage.expires - hidden.expiring);
+            return Holding { keys, bytes: keys * self.counted_bytes().div_ceil(usage.keys.max(1)) };
+        }
+        // One long queue in a spared database would distort an average over all keys.
+        let mut evictable = Holding::default();
+        for database in Database::all().filter(|it| spared.complement().contains(*it)) {
+            let counts = self.keys_of(database);
+            let keys = candidates(counts.all, counts.expiring);
+            evictable.keys += keys;
+            evictable.bytes += keys * self.counted_bytes_in(database).div_ceil(counts.all.max(1));
+        }
+        evictable
     }
 
     /// What eviction removed since the last call, or `None` if no eviction entry was applied.

@@ -207,12 +207,14 @@ impl Keyspace {
         if planted::is(Bug::PersistentEvicted) {
             is_volatile = false;
         }
+        let is_spared = |database| self.sizing().spared.contains(database) && !planted::is(Bug::SparedEvicted);
         let (mut sampler, keys) = (self.eviction.sampler.borrow_mut(), self.evictable().keys);
         if part >= 1.0 || sampler.is_stale(keys, clock) {
             let count = |table: &Table| if is_volatile { table.sums().expiring } else { table.sums().keys };
             let slots = self.occupied().iter().filter_map(|slot| Some((slot, self.slot(slot)?)));
             let tables = slots
                 .flat_map(|(slot, data)| data.tables().map(move |(database, table)| (slot, database, count(table))));
+            let tables = tables.filter(|(_, database, _)| !is_spared(*database));
             let cell_keys = if self.reader().may_block() { COLD_CELL_KEYS } else { CELL_KEYS };
             sampler.cut(tables, (clock, keys), cell_keys, random);
         }
@@ -223,7 +225,8 @@ impl Keyspace {
         for batch in cells.chunks(PREFETCHED_CELLS) {
             self.prefetch_cells(batch);
             for &cell in batch {
-                let Some(data) = self.slot(cell.slot) else { continue };
+                // The cells may be older than the setting.
+                let Some(data) = self.slot(cell.slot).filter(|_| !is_spared(cell.database)) else { continue };
                 self.visit(cell, data, is_volatile, |record| {
                     sample.push(SampledKey {
                         worth: self.eviction.worth(cell, record, data, clock, random),

@@ -97,6 +97,23 @@ fn a_victim_stays_if_it_was_written_since_and_watchers_see_one_go() {
 }
 
 #[test]
+fn a_spared_database_loses_no_key_and_does_not_distort_the_estimate() {
+    let (mut keyspace, queues) = (under(AllkeysLru), crate::topology::Spread::DEFAULT.selection(1).database);
+    fill(&mut keyspace, "page", 100, "");
+    keyspace.with_keys(queues, |keyspace| keyspace.put(b"queue", Value::String(Text::encode(&[b'j'; 100_000])), None));
+    let parts = [Database::FIRST, queues].map(|database| keyspace.counted_bytes_in(database));
+    assert!(parts[0] + parts[1] == keyspace.counted_bytes() && parts[1] > 100_000, "{parts:?}");
+
+    choose(&keyspace, 1, &mut Random::new(0));
+    let spared = crate::topology::DatabaseSet::EMPTY.with(1);
+    keyspace.set_sizing(crate::keyspace::LocalSizing { spared, ..Default::default() });
+    let evictable = keyspace.evictable();
+    assert!(evictable.keys == 100 && evictable.bytes.abs_diff(parts[0]) < 100, "{evictable:?}");
+    evict(&mut keyspace, 100);
+    assert_eq!((keyspace.keys_of(queues).all, keyspace.evictable()), (1, Holding::default()));
+}
+
+#[test]
 fn keys_of_all_databases_are_evicted_except_the_hidden_one() {
     let mut keyspace = under(AllkeysLru);
     for database in Database::all() {

@@ -331,7 +331,7 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn denial(&self, rights: &Rights, spec: &CommandSpec, args: Args<'_>) -> Option<Denial> {
-        let check = || rights.check_at(self.level(), spec, args).err();
+        let check = || rights.check_at(self.level(), spec, args, self.at.selection.database.number()).err();
         if self.level() >= GLOB_BOUNDED_FROM { check() } else { glob::metered(u64::MAX, check).0 }
     }
 

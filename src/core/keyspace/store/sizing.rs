@@ -15,9 +15,9 @@ use super::record::Record;
 use super::slot_data::SlotData;
 use super::table::Table;
 use crate::keyspace::value::Value;
-use crate::topology::Level;
 use crate::topology::gates::COUNTED_TABLES_FROM;
 use crate::topology::history::FOOTPRINTS_FROM;
+use crate::topology::{Database, DatabaseSet, Level};
 
 /// A table, with the directories and first chunks of its indexes. A spread database has one in each slot.
 const TABLE_BYTES: u64 = size_of::<Table>() as u64 + 192;
@@ -31,6 +31,17 @@ pub struct LocalSizing {
     pub padding_bytes: u64,
     /// Each frozen copy of a shard without `disk` holds a strong reference, so that the node can count them.
     pub frozen_copies: Weak<()>,
+    /// The databases whose keys this replica never chooses for eviction.
+    pub spared: DatabaseSet,
+}
+
+impl LocalSizing {
+    /// What so many keys take beyond their records, if so many of their tables are not part of a slot's own data.
+    #[inline]
+    fn overhead_bytes(&self, logged_level: Level, keys: u64, other_tables: u64) -> u64 {
+        let counts_tables = other_tables > 0 && logged_level.max(self.level) >= COUNTED_TABLES_FROM;
+        keys * self.padding_bytes + if counts_tables { other_tables * TABLE_BYTES } else { 0 }
+    }
 }
 
 impl Store {
@@ -45,14 +56,8 @@ impl Store {
         if self.is_tiered() || self.view.is_some() {
             return self.slots.iter().flatten().map(|data| data.footprint()).sum();
         }
-        self.totals.footprint + self.overhead_bytes(self.totals.usage.keys, self.totals.other_tables)
-    }
-
-    /// What so many keys take beyond their records, if so many of their tables are not part of a slot's own data.
-    #[inline]
-    fn overhead_bytes(&self, keys: u64, other_tables: u64) -> u64 {
-        let counts_tables = other_tables > 0 && self.level().max(self.sizing.level) >= COUNTED_TABLES_FROM;
-        keys * self.sizing.padding_bytes + if counts_tables { other_tables * TABLE_BYTES } else { 0 }
+        self.totals.footprint
+            + self.sizing.overhead_bytes(self.level(), self.totals.usage.keys, self.totals.all_others.other_tables)
     }
 
     #[inline]
@@ -60,12 +65,23 @@ impl Store {
         if self.counts_footprints() { self.footprint() } else { self.totals.usage.bytes }
     }
 
+    /// One database's part of the counted size.
+    #[inline]
+    pub fn counted_bytes_in(&self, database: Database) -> u64 {
+        let sums = self.totals.sums_of(database);
+        if self.counts_footprints() {
+            sums.footprint + self.sizing.overhead_bytes(self.level(), sums.keys, sums.other_tables)
+        } else {
+            sums.bytes
+        }
+    }
+
     pub(in crate::keyspace) fn counted_bytes_of_slot(&self, data: &SlotData) -> u64 {
         if !self.counts_footprints() {
             return data.bytes();
         }
         let other_tables = data.tables().filter(|(database, _)| !database.is_first()).count();
-        data.footprint() + self.overhead_bytes(data.keys(), other_tables as u64)
+        data.footprint() + self.sizing.overhead_bytes(self.level(), data.keys(), other_tables as u64)
     }
 
     pub(in crate::keyspace) fn counted_bytes_of(&self, record: &Record) -> u64 {

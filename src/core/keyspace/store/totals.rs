@@ -24,6 +24,29 @@ pub struct Usage {
     pub by_type: Holdings,
 }
 
+/// The sums of some tables.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableSums {
+    pub keys: u64,
+    pub expiring: u64,
+    /// The prices of their records.
+    pub bytes: u64,
+    pub footprint: u64,
+    /// The number of those that have keys, and are not part of a slot's own data as the first database's table is.
+    pub other_tables: u64,
+}
+
+impl TableSums {
+    #[inline]
+    fn exchange(&mut self, before: &Sums, after: &Sums) {
+        self.keys = self.keys - before.keys + after.keys;
+        self.expiring = self.expiring - before.expiring + after.expiring;
+        self.bytes = self.bytes - before.held.bytes() + after.held.bytes();
+        self.footprint = self.footprint.wrapping_sub(before.footprint).wrapping_add(after.footprint);
+        self.other_tables = self.other_tables - u64::from(before.keys > 0) + u64::from(after.keys > 0);
+    }
+}
+
 /// Aggregates over all owned slots.
 #[derive(Clone, Debug)]
 pub struct Totals {
@@ -31,8 +54,8 @@ pub struct Totals {
     pub usage: Usage,
     /// The sum of all footprints, if no table is stored.
     pub footprint: u64,
-    /// The number of tables that have keys, in all databases except the first.
-    pub other_tables: u64,
+    /// The sums of all databases except the first.
+    pub all_others: TableSums,
     pub owned: SlotSet,
     /// The slots that hold keys.
     pub occupied: SlotSet,
@@ -44,17 +67,17 @@ pub struct Totals {
     pub has_shifts: bool,
     /// The number of slots in which expiry is suspended for some database.
     pub held_slots: u32,
-    /// The key counts of each database except the first, whose counts are the remainder.
-    others: [KeyCounts; Database::COUNT],
+    /// The sums of each database except the first, whose sums are the remainder.
+    others: [TableSums; Database::COUNT],
 }
 
 impl Default for Totals {
     fn default() -> Self {
-        let others = [KeyCounts::default(); Database::COUNT];
+        let others = [TableSums::default(); Database::COUNT];
         Self {
             usage: Usage::default(),
             footprint: 0,
-            other_tables: 0,
+            all_others: TableSums::default(),
             owned: SlotSet::default(),
             occupied: SlotSet::default(),
             timers: BTreeSet::new(),
@@ -67,12 +90,23 @@ impl Default for Totals {
 }
 
 impl Totals {
-    pub fn keys_of(&self, database: Database) -> KeyCounts {
+    #[inline]
+    pub fn sums_of(&self, database: Database) -> TableSums {
         if !database.is_first() {
             return self.others[usize::from(database.byte())];
         }
-        let others: KeyCounts = self.others.into_iter().sum();
-        KeyCounts { all: self.usage.keys - others.all, expiring: self.usage.expires - others.expiring, mean_ttl_ms: 0 }
+        TableSums {
+            keys: self.usage.keys - self.all_others.keys,
+            expiring: self.usage.expires - self.all_others.expiring,
+            bytes: self.usage.bytes - self.all_others.bytes,
+            footprint: self.footprint.wrapping_sub(self.all_others.footprint),
+            other_tables: 0,
+        }
+    }
+
+    pub fn keys_of(&self, database: Database) -> KeyCounts {
+        let sums = self.sums_of(database);
+        KeyCounts { all: sums.keys, expiring: sums.expiring, mean_ttl_ms: 0 }
     }
 
     /// Whether something is expired when log time is `clock`.
@@ -90,10 +124,8 @@ impl Totals {
         self.usage.expires = self.usage.expires - before.expiring + after.expiring;
         self.footprint = self.footprint.wrapping_sub(before.footprint).wrapping_add(after.footprint);
         if !database.is_first() {
-            let counts = &mut self.others[usize::from(database.byte())];
-            self.other_tables = self.other_tables - u64::from(before.keys > 0) + u64::from(after.keys > 0);
-            counts.all = counts.all - before.keys + after.keys;
-            counts.expiring = counts.expiring - before.expiring + after.expiring;
+            self.others[usize::from(database.byte())].exchange(before, after);
+            self.all_others.exchange(before, after);
         }
         if before.biggest != after.biggest {
             self.regrade(slot, database, before.biggest, after.biggest);

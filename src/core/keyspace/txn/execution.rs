@@ -25,7 +25,7 @@ use crate::protocol::internal::txn::TRAVEL_BYTES_MAX;
 use crate::protocol::script::Shortage;
 use crate::reclaim::Reclaim;
 use crate::topology::catalog::SlotOwners;
-use crate::topology::{Selection, ShardId, Slot};
+use crate::topology::{DatabaseSet, Selection, ShardId, Slot};
 
 /// The rest of a group is deferred once its finished members have used this much, so that they commit soon and in small entries.
 const GROUP_STEPS_MAX: u64 = 4_000_000;
@@ -154,6 +154,11 @@ impl Execution {
     /// Notes that a part is locked, and takes the answers to a prefix of its [untried](AttemptPart::untried) operations.
     pub fn take_answers(&mut self, part: usize, shortage: Option<Shortage>, answers: &[u8]) {
         self.parts.take_answers(part, shortage, answers);
+    }
+
+    /// Notes the databases that have reached their allowances in a part's shard.
+    pub fn note_full_databases(&mut self, part: usize, databases: DatabaseSet) {
+        self.parts.all[part].full_databases = databases;
     }
 
     /// Drops its predictions if they take more than this. That costs only round trips.

@@ -251,7 +251,7 @@ impl Member {
         let mut spans = Vec::new();
         let once = self.start.once(&mut spans).expect("it has been checked");
         let request = once.store(&self.write_replies(parts)?, self.start.resp3);
-        parts.growth = Growth::Certain;
+        parts.growth = Growth::Certain(self.start.selection.database);
         self.ask_about_record(once, Purpose::Work, &request, parts).map(drop)
     }
 
@@ -360,7 +360,7 @@ impl Member {
         // The grant limits the other commands of a transaction.
         let is_unknown = spec.flags.has(Flag::Write) && !spec.frees && !self.start.is_transaction;
         let otherwise = if is_unknown { Growth::Possible } else { Growth::None };
-        call.parts.growth = if spec.flags.has(Flag::DenyOom) { Growth::Certain } else { otherwise };
+        call.parts.growth = if spec.flags.has(Flag::DenyOom) { Growth::Certain(selection.database) } else { otherwise };
         call.parts.guesses = self.is_once;
         match call.carry_out(owner) {
             Err(Halt::Waits) if self.start.is_transaction || !call.parts.is_certain() => {
@@ -491,7 +491,7 @@ impl ScriptCalls<'_> {
         }
         // A script that has already written is not stopped halfway by the memory limit.
         let adds = spec.flags.has(Flag::DenyOom) && !self.has_written && !self.allows_oom;
-        call.parts.growth = if adds { Growth::Certain } else { Growth::None };
+        call.parts.growth = if adds { Growth::Certain(at.selection.database) } else { Growth::None };
         call.parts.guesses = true;
         let replied = call.carry_out(run.owner).and_then(|reply| reply.write(run.parts, out));
         if spec.publishes() && out[start..].starts_with(b":") {

@@ -17,7 +17,7 @@ use crate::protocol::internal::txn::{Directive, OperationAnswer, PrepareReport, 
 use crate::protocol::script::Shortage;
 use crate::protocol::wire::Wire;
 use crate::protocol::wire::take_if_present;
-use crate::topology::{ShardId, Slot};
+use crate::topology::{Database, DatabaseSet, ShardId, Slot};
 
 /// The operations of one message end with the first that exceeds this size.
 const PIECE_BYTES: usize = 512 << 10;
@@ -40,13 +40,8 @@ pub(super) enum Growth {
     None,
     /// Its command is neither flagged as adding data nor known to free memory.
     Possible,
-    Certain,
-}
-
-impl Growth {
-    pub(super) fn is_refused_by(self, shortage: Shortage) -> bool {
-        self == Self::Certain || self == Self::Possible && shortage == Shortage::CriticalMemory
-    }
+    /// Its command is flagged as adding data, and runs in this database.
+    Certain(Database),
 }
 
 /// An operation that some run has issued.
@@ -87,6 +82,8 @@ pub struct AttemptPart {
     slot_runs: Option<(usize, Arc<[u8]>)>,
     pub(super) is_locked: bool,
     pub(super) shortage: Option<Shortage>,
+    /// The databases that have reached their allowances in its shard.
+    pub(super) full_databases: DatabaseSet,
     operations: Vec<u8>,
     pub(super) issued: Vec<Issued>,
     /// How many of them the current run has issued, and the size of the writes among those.
@@ -107,6 +104,18 @@ pub struct AttemptPart {
 }
 
 impl AttemptPart {
+    /// The shortage that fails one of its operations, if any.
+    pub(super) fn shortage_for(&self, index: usize) -> Option<Shortage> {
+        match self.issued[index].growth {
+            Growth::None => None,
+            Growth::Possible => self.shortage.filter(|shortage| *shortage == Shortage::CriticalMemory),
+            Growth::Certain(database) => {
+                let stops_all = !self.full_databases.is_empty() && planted::is(Bug::QuotaStopsOthers);
+                self.shortage.or((self.full_databases.contains(database) || stops_all).then_some(Shortage::Memory))
+            }
+        }
+    }
+
     pub(super) const fn new(shard: ShardId) -> Self {
         Self {
             shard,
@@ -115,6 +124,7 @@ impl AttemptPart {
             slot_runs: None,
             is_locked: false,
             shortage: None,
+            full_databases: DatabaseSet::EMPTY,
             operations: Vec::new(),
             issued: Vec::new(),
             used: 0,

@@ -362,11 +362,8 @@ impl Parts {
 
     /// The shortage of a shard to which the operations from this position on add data.
     pub fn shortage_since(&self, position: usize) -> Option<Shortage> {
-        self.all.iter().find_map(|part| part.shortage)?;
-        self.trail[position..].iter().find_map(|(asked, _)| {
-            let part = &self.all[asked.part];
-            part.shortage.filter(|shortage| part.issued[asked.index].growth.is_refused_by(*shortage))
-        })
+        self.all.iter().find(|part| part.shortage.is_some() || !part.full_databases.is_empty())?;
+        self.trail[position..].iter().find_map(|(asked, _)| self.all[asked.part].shortage_for(asked.index))
     }
 
     pub fn scan_streak(&self) -> ScanStreak {

@@ -96,6 +96,10 @@ impl KeyRights {
         })
     }
 
+    pub(super) fn allows_reading(&self, key: &[u8]) -> bool {
+        self.allows(key, READ)
+    }
+
     /// Whether the user has any permission for a key.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         self.allows(key, KeyFlags::of(&[]))

@@ -3,8 +3,9 @@
 //! A command's categories, key positions and key flags all come from the command table. The results match Redis 7.2, except for commands
 //! that reach keys without naming them (`keys`).
 //!
-//! Invariant: a verdict follows from the rules and the request alone, so replicas agree on it.
+//! Invariant: a verdict follows from the rules, the request and its database alone, so replicas agree on it.
 
+mod databases;
 mod keys;
 mod names;
 mod revocation;
@@ -20,12 +21,15 @@ use self::keys::KeyRights;
 use super::command::{self, Category, CommandId, CommandSpec, Flag};
 use super::glob;
 use super::resp::request::Args;
-use crate::topology::Level;
 use crate::topology::history::STRICT_RIGHTS_FROM;
 use crate::topology::rules::{Selector, UserRules, is_or_is_under};
+use crate::topology::{DATABASE_NUMBERS, Database, DatabaseSet, Level};
 
 /// The prefix of an ACL error inside a script.
 const IN_SCRIPT: &str = "ERR ACL failure in script: ";
+
+const DATABASE_NAMES: [&str; DATABASE_NUMBERS as usize] =
+    ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
 
 #[derive(Debug)]
 pub struct Rights {
@@ -38,6 +42,8 @@ pub struct Rights {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
     Command,
+    /// The database with this number.
+    Database(u8),
     /// The key at this position.
     Key(usize),
     /// The channel at this position.
@@ -62,6 +68,7 @@ struct Grant {
     keys: Option<KeyRights>,
     /// `None` allows all channels.
     channels: Option<Vec<String>>,
+    denied_databases: DatabaseSet,
 }
 
 /// The target of a command rule.
@@ -106,26 +113,26 @@ impl Rights {
     pub fn is_unrestricted(&self) -> bool {
         self.grants.iter().any(|grant| {
             let all_commands = grant.all_commands && grant.commands.iter().all(|(_, allows)| *allows);
-            all_commands && grant.keys.is_none() && grant.channels.is_none()
+            all_commands && grant.keys.is_none() && grant.channels.is_none() && grant.denied_databases.is_empty()
         })
     }
 
-    /// Checks a request for this command. The request may have any number of arguments.
+    /// Checks a request for this command, in the selected database. The request may have any number of arguments.
     #[inline]
-    pub fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+    pub fn check(&self, spec: &CommandSpec, args: Args<'_>, database: u8) -> Result<(), Denial> {
         // `ONCE` creates a key, but belongs to `@transaction`, which readers have too.
         if spec.id == CommandId::Once && !self.is_writer() {
             return Err(Denial::Command);
         }
-        self.check_any(|grant| grant.check(spec, args))
+        self.check_any(|grant| grant.check(spec, args, database))
     }
 
     /// Checks a script's command, as all releases with this feature level do.
-    pub fn check_at(&self, level: Level, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+    pub fn check_at(&self, level: Level, spec: &CommandSpec, args: Args<'_>, database: u8) -> Result<(), Denial> {
         if level >= STRICT_RIGHTS_FROM {
-            return self.check(spec, args);
+            return self.check(spec, args, database);
         }
-        self.check_any(|grant| match (grant.check(spec, args), &grant.keys) {
+        self.check_any(|grant| match (grant.check(spec, args, database), &grant.keys) {
             (Err(Denial::Key(at)), Some(keys)) if spec.name == "json.debug|memory" && keys.covers(args.get(at)) => {
                 Ok(())
             }
@@ -160,15 +167,29 @@ impl Rights {
         self.grants.iter().any(|grant| grant.allows_channel(name, is_pattern))
     }
 
-    /// Whether the user may keep tracking all keys with this prefix.
+    /// Whether the user may read all keys with this prefix, in every database.
     pub fn allows_prefix(&self, prefix: &[u8]) -> bool {
-        self.grants.iter().any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_prefix(prefix)))
+        let mut unconfined = self.grants.iter().filter(|grant| grant.denied_databases.is_empty());
+        unconfined.any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_prefix(prefix)))
+    }
+
+    /// Whether the user may read a key, and so may learn its name from an event.
+    pub fn allows_reading(&self, database: u8, key: &[u8]) -> bool {
+        let mut admitted = self.grants.iter().filter(|grant| !grant.denied_databases.has(database));
+        admitted.any(|grant| grant.keys.as_ref().is_none_or(|keys| keys.allows_reading(key)))
+    }
+
+    /// The end of an error about a database. A client whose URL lacks the number learns from it what to add.
+    fn selectable_databases(&self) -> String {
+        let denied =
+            self.grants.iter().map(|grant| grant.denied_databases).fold(DatabaseSet::ALL, DatabaseSet::intersection);
+        if denied == DatabaseSet::ALL { "none".to_owned() } else { denied.complement().to_string() }
     }
 
     /// Checks that one selector allows a search command, and access to all keys with these prefixes.
     pub fn check_index(&self, spec: &CommandSpec, args: Args<'_>, prefixes: &[&[u8]]) -> Result<(), Denial> {
         self.check_any(|grant| {
-            grant.check(spec, args)?;
+            grant.check(spec, args, Database::FIRST.number())?;
             let allows = |keys: &KeyRights| {
                 prefixes.iter().all(|prefix| {
                     keys.allows_prefix(prefix) && (!spec.is_write() || keys.allows_writing_prefix(prefix))
@@ -183,6 +204,10 @@ impl Rights {
         let (user, name) = (&self.user, spec.name);
         match denial {
             Denial::Command => format!("User {user} has no permissions to run the '{name}' command"),
+            Denial::Database(number) => {
+                let allowed = self.selectable_databases();
+                format!("No permissions to access database {number}: user {user} may select {allowed}")
+            }
             Denial::Key(_) => "No permissions to access a key".to_owned(),
             Denial::Channel(_) => "No permissions to access a channel".to_owned(),
             Denial::AllKeys => format!("No permissions to access all keys, which '{name}' needs"),
@@ -216,6 +241,9 @@ impl Rights {
 pub fn denial_in_script(reply: &[u8]) -> Option<(&'static str, &[u8])> {
     let reason = reply.strip_prefix(b"-")?.strip_prefix(IN_SCRIPT.as_bytes())?;
     match reason.strip_prefix(b"No permissions to access ") {
+        Some(what) if let Some(rest) = what.strip_prefix(b"database ") => {
+            Some(("database", rest.split(|byte| *byte == b':').next()?))
+        }
         Some(what) => Some((if what.starts_with(b"a channel") { "channel" } else { "key" }, b"")),
         None => Some(("command", reason.split(|byte| *byte == b'\'').nth(1)?)),
     }
@@ -231,6 +259,7 @@ impl Denial {
     pub fn object<'a>(self, spec: &CommandSpec, args: Args<'a>) -> (&'static str, &'a [u8]) {
         match self {
             Self::Command => ("command", spec.name.as_bytes()),
+            Self::Database(number) => ("database", DATABASE_NAMES[usize::from(number)].as_bytes()),
             Self::Key(at) => ("key", args.get(at)),
             Self::Channel(at) => ("channel", args.get(at)),
             Self::AllKeys | Self::Listing | Self::Index | Self::SortOption(_) => ("key", b"*"),
@@ -253,6 +282,7 @@ impl Grant {
             commands: commands.collect::<Option<_>>()?,
             keys: (!selector.all_keys).then(|| KeyRights::new(&selector.keys)),
             channels: (!selector.all_channels).then(|| selector.channels.clone()),
+            denied_databases: selector.denied_databases,
         })
     }
 
@@ -267,9 +297,15 @@ impl Grant {
     }
 
     #[inline]
-    fn check(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), Denial> {
+    fn check(&self, spec: &CommandSpec, args: Args<'_>, database: u8) -> Result<(), Denial> {
         if !self.surely[spec.id.number()] && !self.allows_command(spec, args.from(1).next()) {
             return Err(Denial::Command);
+        }
+        if !self.denied_databases.is_empty() {
+            let denied = databases::reached_by(spec, args, database).intersection(self.denied_databases);
+            if !denied.is_empty() {
+                return Err(Denial::Database(denied.0.trailing_zeros() as u8));
+            }
         }
         // The command table lists sharded channels as keys, for routing.
         if spec.categories.has(Category::PubSub) {

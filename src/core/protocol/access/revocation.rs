@@ -29,6 +29,7 @@ fn includes(new: &Selector, old: &Selector) -> bool {
     };
     (new.all_keys || !old.all_keys && old.keys.iter().all(has_keys))
         && (new.all_channels || !old.all_channels && old.channels.iter().all(|it| new.channels.contains(it)))
+        && old.denied_databases.includes(new.denied_databases)
         && includes_commands(new, old)
 }
 

@@ -6,18 +6,86 @@ use crate::protocol::resp::request::{parse_array, write_array};
 
 /// The verdict of a proxy, which must be that inside a script too.
 fn verdict_on(spec: Option<&CommandSpec>, rules: &str, line: &str) -> Result<(), Denial> {
+    verdict_in(0, spec, rules, line)
+}
+
+fn verdict_in(database: u8, spec: Option<&CommandSpec>, rules: &str, line: &str) -> Result<(), Denial> {
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
     write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
     parse_array(&bytes, &mut spans).unwrap();
     let (args, rules) = (Args::new(&bytes, &spans), UserRules::parse(rules).unwrap());
     let spec = spec.unwrap_or_else(|| resolve_with_foreign(args).unwrap());
-    let verdict = Rights::new("u", &rules).unwrap().indexed().check(spec, args);
-    assert_eq!(Rights::decode(&Rights::encode("u", &rules)).check(spec, args), verdict);
+    let verdict = Rights::new("u", &rules).unwrap().indexed().check(spec, args, database);
+    assert_eq!(Rights::decode(&Rights::encode("u", &rules)).check(spec, args, database), verdict);
     // The proxy checks a search again once it knows the index's prefixes.
     if spec.name.starts_with("ft.") {
         return verdict.and_then(|()| Rights::new("u", &rules).unwrap().check_index(spec, args, &[b"1"]));
     }
     verdict
+}
+
+#[test]
+fn one_selector_must_allow_every_database_that_a_request_reaches() {
+    for (database, line, denied) in [
+        (1, "GET k", None),
+        (0, "GET k", Some(0)),
+        (0, "SELECT 1", None),
+        (1, "SELECT 2", Some(2)),
+        (1, "SELECT 99", None),
+        (0, "SWAPDB 1 3", None),
+        (1, "SWAPDB 1 2", Some(2)),
+        (1, "MOVE k 3", None),
+        (1, "MOVE k 2", Some(2)),
+        (0, "MOVE k 1", Some(0)),
+        (0, "COPY a b DB 1", Some(0)),
+        (1, "COPY a b DB 2 DB 3", Some(2)),
+        (1, "COPY db 2", None),
+        (1, "FLUSHDB", None),
+        (1, "FLUSHALL", Some(0)),
+        (1, "MONITOR", Some(0)),
+        (1, "SLOWLOG GET", Some(0)),
+        (1, "ACL LOG", Some(0)),
+        (1, "FT.SEARCH index *", Some(0)),
+        (1, "CLIENT TRACKING ON", None),
+        (1, "CLIENT TRACKING ON PREFIX a BCAST", Some(0)),
+        (0, "CLIENT SETNAME a", None),
+        (0, "INFO", None),
+        (0, "CONFIG GET maxmemory", None),
+        (1, "CONFIG SET hz 10 MAXMEMORY 1", Some(0)),
+        (0, "SPUBLISH c m", None),
+        (0, "SCRIPT LOAD x", None),
+        (0, "EVAL x 0", Some(0)),
+    ] {
+        let expected = denied.map_or(Ok(()), |number| Err(Denial::Database(number)));
+        assert_eq!(verdict_in(database, None, "~* &* +@all db=1,3", line), expected, "{database}: {line}");
+    }
+    let two_selectors = "~* +@all db=1 (~* +@all db=2)";
+    assert_eq!(verdict_in(2, None, two_selectors, "GET k"), Ok(()));
+    assert_eq!(verdict_in(1, None, two_selectors, "MOVE k 2"), Err(Denial::Database(2)));
+}
+
+#[test]
+fn no_command_that_reaches_keys_runs_in_a_denied_database() {
+    for spec in command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
+        let has_keys = !spec.keys.is_empty() && !spec.categories.has(Category::PubSub);
+        let is_of_shards = spec.route != Route::Connection && !spec.categories.has(Category::PubSub);
+        if (has_keys || is_of_shards || spec.is_write()) && spec.id != CommandId::SwapDb {
+            let verdict = verdict_in(0, Some(spec), "~* &* +@all db=1", "name 1 1 1 1 1");
+            assert_eq!(verdict, Err(Denial::Database(0)), "{}", spec.name);
+        }
+    }
+}
+
+#[test]
+fn a_user_hears_only_of_the_keys_that_it_may_read() {
+    let rights = Rights::decode(b"u ~a:* %W~w:* &* db=1 (~* db=2)");
+    for (database, key, expected) in [(1, "a:1", true), (1, "w:1", false), (0, "a:1", false), (2, "x", true)] {
+        assert_eq!(rights.allows_reading(database, key.as_bytes()), expected, "{database} {key}");
+    }
+    assert!(!rights.allows_prefix(b"a:") && !Rights::decode(b"u ~* &* +@all db=1").is_unrestricted());
+    let error = rights.script_error(Denial::Database(12), command::lookup(b"get").unwrap());
+    assert!(error.ends_with("No permissions to access database 12: user u may select 1,2"), "{error}");
+    assert_eq!(denial_in_script(format!("-{error}").as_bytes()), Some(("database", &b"12"[..])));
 }
 
 #[test]
@@ -113,7 +181,7 @@ fn scripts_keep_their_rights_until_all_replicas_are_stricter() {
         let mut spans = Vec::new();
         parse_array(&request, &mut spans).unwrap();
         let args = Args::new(&request, &spans);
-        let allows = |level| rights.check_at(Level(level), command::resolve(args).unwrap(), args).is_ok();
+        let allows = |level| rights.check_at(Level(level), command::resolve(args).unwrap(), args, 0).is_ok();
         assert_eq!([4, 5].map(allows), [was_allowed, false], "{line}");
     }
 }

@@ -537,7 +537,7 @@ pub struct TypeReport {
 pub struct DatabaseReport {
     pub database: Database,
     pub keys: u64,
-    /// The size of keys and values. Only reported for a whole (single-slot) database.
+    /// The size that counts against limits and quotas. Nodes of 0.9.0 report none for a spread database.
     pub bytes: Option<u64>,
     /// Whether key expiry is suspended for an import.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -51,6 +51,8 @@ pub struct LoadReport {
     pub commands: BTreeMap<String, Tally>,
     /// Request counts of the busiest users. Empty if no users are defined.
     pub users: BTreeMap<String, u64>,
+    /// The microseconds that nodes have spent on the scripts, transactions, searches and slow requests of the costliest users.
+    pub user_node_us: BTreeMap<String, u64>,
     /// Failed requests by error code, such as `TIMEOUT`.
     pub failures: BTreeMap<String, u64>,
     /// The hottest keys first.
@@ -108,6 +110,9 @@ pub struct SlowReport {
     pub key: Option<String>,
     pub shard: Option<ShardName>,
     pub client: String,
+    /// The client's user, unless that is `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// What it waited for, in a few words that follow "it waited for": "a leader".
     pub waited_for: String,
 }
@@ -132,7 +137,7 @@ impl LoadReport {
 
 /// Whether a character shows as itself. That excludes controls, invisible ones such as direction marks, and the backslash of escapes.
 fn is_printable(character: char) -> bool {
-        let is_invisible = matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+    let is_invisible = matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
         || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}');
     !character.is_control() && !is_invisible && character != '\\'
 }

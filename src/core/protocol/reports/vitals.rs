@@ -42,6 +42,8 @@ pub enum TroubleKind {
     DiskFills,
     /// The data is near the memory limit or `disk`, or soon will be.
     MemoryFills,
+    /// A database is near its quota.
+    QuotaFills,
     /// An engine does not respond, so its replicas serve nothing.
     ShardStalls,
     /// A node runs, but cannot serve well.
@@ -81,7 +83,7 @@ pub enum TroubleKind {
 }
 
 impl TroubleKind {
-    pub const ALL: [(Self, &'static str); 30] = [
+    pub const ALL: [(Self, &'static str); 31] = [
         (Self::ShardLost, "shard-lost"),
         (Self::PoisonEntry, "poison-entry"),
         (Self::ShardWithoutLeader, "shard-without-leader"),
@@ -94,6 +96,7 @@ impl TroubleKind {
         (Self::BackupFails, "backup-fails"),
         (Self::DiskFills, "disk-fills"),
         (Self::MemoryFills, "memory-fills"),
+        (Self::QuotaFills, "quota-fills"),
         (Self::ShardStalls, "shard-stalls"),
         (Self::SuspectNode, "suspect-node"),
         (Self::SlowDisk, "slow-disk"),

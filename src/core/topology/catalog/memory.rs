@@ -1,14 +1,14 @@
 //! The cluster's memory limit and eviction policy, as the catalog keeps them.
 //!
 //! Both `[memory]` in the file and `CONFIG SET` can change them, and the later change of each setting wins. Editing another key of the file
-//! does not undo a `CONFIG SET`. Only the file can set `disk`, and nothing can remove it.
+//! does not undo a `CONFIG SET`. Only the file can set `evict`, `quota` and `disk`, and nothing can remove `disk`.
 
 use serde::{Deserialize, Serialize};
 
 use crate::planted::{self, Bug};
 use crate::topology::config::MemoryConfig;
 use crate::topology::gates::MEMORY_KEYS_FROM;
-use crate::topology::{Catalog, CatalogOutcome, Revision, ShardsConfig};
+use crate::topology::{Catalog, CatalogOutcome, Database, Revision, SLOT_COUNT, ShardId, ShardsConfig};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryRecord {
@@ -35,8 +35,9 @@ impl MemoryRecord {
 
     /// The settings in effect once the file has these. A key that the file leaves as it was keeps its value from `CONFIG SET`.
     pub fn after_edit(&self, filed: MemoryConfig) -> MemoryConfig {
-        let keeps_policy = filed.policy == self.filed.policy && !planted::is(Bug::EditResetsPolicy);
-        let edited = MemoryConfig { policy: if keeps_policy { self.config.policy } else { filed.policy }, ..filed };
+        let with_policy = MemoryConfig { policy: self.config.policy, ..filed };
+        let keeps_policy = filed.policy == self.filed.policy && with_policy.is_consistent();
+        let edited = if keeps_policy && !planted::is(Bug::EditResetsPolicy) { with_policy } else { filed };
         let with_limit = MemoryConfig { limit_bytes: self.config.limit_bytes, ..edited };
         let keeps_limit = filed.limit_bytes == self.filed.limit_bytes && with_limit.is_consistent();
         if keeps_limit { with_limit } else { edited }
@@ -49,6 +50,19 @@ impl MemoryRecord {
 }
 
 impl Catalog {
+    /// The most that a shard may hold of a database, if that has a quota. A spread database's quota is divided by slots.
+    pub fn allowance(&self, shard: ShardId, database: Database) -> Option<u64> {
+        let quota_bytes = self.memory.config.quotas.of(database.number()).filter(|_| self.spread.shows(database))?;
+        if database.is_whole() {
+            return Some(quota_bytes);
+        }
+        let (owned, target) = (self.slot_count(shard), self.target_count(shard));
+        // The keys of a few slots can be far from their share, so a shard that begins or ends with few gets that of an average one.
+        let mean = if owned == target { 0 } else { (SLOT_COUNT / self.data_shards().len()) as u32 };
+        let slots = owned.max(target).max(mean).max(1);
+        Some((u128::from(quota_bytes) * u128::from(slots)).div_ceil(SLOT_COUNT as u128) as u64)
+    }
+
     /// Why a file is refused, if it removes `disk`. Shards that keep data on disk cannot go back.
     pub(super) fn removed_disk(&self, filed: MemoryConfig) -> Option<String> {
         (self.memory.config.has_disk() && !filed.has_disk()).then(|| {
@@ -80,8 +94,14 @@ impl Catalog {
         if change.base != self.memory.changed {
             return CatalogOutcome::Stale { version };
         }
-        if change.config.disk_bytes != self.memory.config.disk_bytes || !change.config.is_consistent() {
-            let reason = "only shards.toml can change `disk`, and `limit` must stay between 1 and `disk`".to_owned();
+        let MemoryConfig { limit_bytes, policy, .. } = change.config;
+        if change.config != (MemoryConfig { limit_bytes, policy, ..self.memory.config })
+            || !change.config.is_consistent()
+        {
+            let reason =
+                "only shards.toml can change `disk`, `evict` and `quota`; `limit` must stay between 1 and `disk`, \
+                          and no database with a quota may lose keys"
+                    .to_owned();
             return CatalogOutcome::Refused { version, reason };
         }
         self.revision = self.revision.next();
@@ -109,7 +129,7 @@ mod tests {
         catalog.level = Level(1);
 
         let set = |limit_bytes, base| {
-            let config = MemoryConfig { limit_bytes, disk_bytes: 0, policy: EvictionPolicy::AllkeysLru };
+            let config = MemoryConfig { limit_bytes, policy: EvictionPolicy::AllkeysLru, ..MemoryConfig::default() };
             CatalogCommand::SetMemory { change: MemoryChange { config, base } }
         };
         let first = set(100, catalog.memory.changed);
@@ -169,6 +189,47 @@ mod tests {
     }
 
     #[test]
+    fn evict_and_quota_need_their_feature_level_and_clients_cannot_undo_them() {
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file(1, "").unwrap(), &Default::default());
+        let (shared, set) = ("[memory]\nevict = [0]\nquota = { 1 = '1kb' }", |catalog: &mut Catalog, config| {
+            let change = MemoryChange { config, base: catalog.memory.changed };
+            matches!(catalog.apply(&CatalogCommand::SetMemory { change }), CatalogOutcome::Accepted { .. })
+        });
+        catalog.level = Level::OLDEST;
+        assert!(matches!(propose(&mut catalog, 2, shared), CatalogOutcome::Refused { .. }));
+        catalog.level = Level::NEWEST;
+        assert_eq!(propose(&mut catalog, 2, shared), CatalogOutcome::Accepted { version: 2 });
+        let cache = MemoryConfig { policy: EvictionPolicy::AllkeysLru, ..catalog.memory.config };
+        assert!(!set(&mut catalog, MemoryConfig { evict: None, quotas: Default::default(), ..cache }));
+        assert!(set(&mut catalog, cache));
+        assert_eq!(cache.to_string(), "policy allkeys-lru, evict [0], quota 1024 bytes for database 1");
+        assert_eq!([0, 1].map(|number| cache.policy_of(number).evicts()), [true, false]);
+        assert!(!cache.evicts_all_keys());
+
+        propose(&mut catalog, 3, "[memory]\nquota = { 1 = '1kb' }");
+        assert_eq!(catalog.memory.config.policy, EvictionPolicy::Noeviction, "the queue would lose keys otherwise");
+        let evicting = MemoryConfig { policy: EvictionPolicy::AllkeysLru, ..catalog.memory.config };
+        assert!(!set(&mut catalog, evicting));
+    }
+
+    #[test]
+    fn a_spread_quota_is_divided_by_slots_and_a_moving_shard_gets_at_least_the_mean() {
+        let shards = |weight: u32| {
+            let quotas = "[memory]\nquota = { 0 = '16mb', 1 = '1mb' }";
+            format!("{quotas}\n[[shard]]\nname = 'b'\nnodes = ['n1']\nweight = {weight}")
+        };
+        let allowances = |catalog: &Catalog, number| {
+            let database = catalog.spread.selection(number).database;
+            Vec::from_iter(catalog.data_shards().iter().map(|shard| catalog.allowance(shard.id, database)))
+        };
+        let mut catalog = Catalog::found(ClusterId(1), 0, &file(1, &shards(3)).unwrap(), &Default::default());
+        assert_eq!(allowances(&catalog, 0), [Some(12 << 20), Some(4 << 20)]);
+        assert_eq!([1, 2].map(|number| allowances(&catalog, number)), [[Some(1 << 20); 2], [None; 2]]);
+        assert_eq!(propose(&mut catalog, 2, &shards(7)), CatalogOutcome::Accepted { version: 2 });
+        assert_eq!(allowances(&catalog, 0), [Some(14 << 20), Some(8 << 20)]);
+    }
+
+    #[test]
     fn what_is_wrong_in_the_file_is_named_with_its_place() {
         assert_eq!(file(1, "[memory]\nlimit = 1_000").unwrap().memory.limit_bytes, 1000);
         for (text, expected) in [
@@ -185,6 +246,19 @@ mod tests {
             ("[memory]\ndisk = 'ssd'\nlimit = 1", "f:3:8: `disk` is a number of bytes"),
             ("[memory]\nmaxmemory-policy = 'allkeys-lru'", "f:3:1: "),
             ("memory = '4gb'", "f:2:10: "),
+            ("[memory]\nevict = 0", "f:3:9: `evict` is an array of numbers"),
+            ("[memory]\nevict = []", "f:3:9: `evict` names no database"),
+            ("[memory]\nevict = [0, 16]", "f:3:13: `evict` is an integer from 0 to 15"),
+            ("[memory]\nevict = [1, 1]", "f:3:13: `evict` names database 1 twice"),
+            ("[memory]\nquota = '1gb'", "f:3:9: `quota` is a table of sizes by database"),
+            ("[memory]\nquota = { jobs = '1gb' }", "f:3:11: `quota` takes database numbers from 0 to 15, not `jobs`"),
+            ("[memory]\nquota = { 1 = 500 }", "f:3:15: a quota is a size above 0 with a unit"),
+            ("[memory]\nquota = { 1 = '0mb' }", "f:3:15: a quota is a size above 0 with a unit"),
+            ("[memory]\nquota.1 = '1gb'\npolicy = 'allkeys-lru'", "f:3:7: database 1 may lose keys"),
+            (
+                "[memory]\npolicy = 'volatile-lru'\n[[user]]\nname = 'default'\nrules = 'on db=1'",
+                "f:6:9: this user has databases of its own",
+            ),
         ] {
             let error = file(1, text).unwrap_err();
             assert!(error.starts_with(expected), "{error}");

@@ -1,25 +1,32 @@
 //! The `[databases]` table of `shards.toml`: which databases are spread over all shards.
 
+use toml::Spanned;
+use toml::de::DeValue;
+
 use super::parse::{Keys, Reader, Section};
-use crate::topology::{DATABASE_NUMBERS, Spread};
+use crate::topology::{DATABASE_NUMBERS, DatabaseSet, Spread};
 
 const DATABASES_KEYS: Keys = Keys::of_first_release(&["spread"]);
 
 impl Reader<'_> {
     pub(super) fn spread(&mut self, root: &Section<'_>) -> Option<Spread> {
         let value = self.table(root, "databases", "[databases]", DATABASES_KEYS)?.get("spread")?;
+        self.database_numbers(value, "spread").map(|numbers| Spread(numbers.0))
+    }
+
+    pub(super) fn database_numbers(&mut self, value: &Spanned<DeValue<'_>>, key: &str) -> Option<DatabaseSet> {
         let Some(items) = value.get_ref().as_array() else {
-            self.wrong_type(value, "spread", "an array of numbers, such as `[0, 1]`");
+            self.wrong_type(value, key, "an array of numbers, such as `[0, 1]`");
             return None;
         };
-        let mut spread = Spread(0);
+        let mut numbers = DatabaseSet::EMPTY;
         for item in items {
-            let number = self.integer(item, "spread", 0..=u64::from(DATABASE_NUMBERS - 1))?;
-            if spread.0 >> number & 1 == 1 {
-                self.broken(item.span().start, format!("`spread` names database {number} twice"));
+            let number = self.integer(item, key, 0..=u64::from(DATABASE_NUMBERS - 1))? as u8;
+            if numbers.has(number) {
+                self.broken(item.span().start, format!("`{key}` names database {number} twice"));
             }
-            spread.0 |= 1 << number;
+            numbers = numbers.with(number);
         }
-        Some(spread)
+        Some(numbers)
     }
 }

@@ -382,7 +382,7 @@ impl Reader<'_> {
         let remap = root.get("remap").and_then(|value| self.boolean(value, "remap")).unwrap_or(false);
         let access = self.access(&root, false);
         let shards = self.groups(&root);
-        let users = self.users(&root);
+        let users = self.users(&root, Some(super::user::NEEDS_CLUSTER));
         Some(GroupsConfig {
             kind: kind?,
             text: text.into(),

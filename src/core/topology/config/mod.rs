@@ -39,7 +39,7 @@ pub use groups::{
     GroupConfig, GroupKind, GroupsConfig, Login, Remapped, SERVERS_MAX, Secret, Sentinels, ServerTls, SlotRun,
     TlsTarget, listed,
 };
-pub use memory::{EvictionPolicy, MemoryConfig, parse_bytes};
+pub use memory::{EvictionPolicy, MemoryConfig, Quotas, parse_bytes};
 pub use nearest::nearest;
 pub use placement::PlacementConfig;
 pub use scripts::{SCRIPT_STEPS_DEFAULT, SCRIPT_STEPS_MAX, SCRIPT_STEPS_ON_FORK};

@@ -156,10 +156,10 @@ impl Reader<'_> {
         let valid_nodes = (!nodes.is_empty() && nodes.len() == names.len()).then_some(&nodes[..]);
         let placement = self.placement(&root, valid_nodes);
         let shards = self.shards(&root, (&names, valid_nodes), placement);
-        let users = self.users(&root);
+        let (memory, limit_has_unit) = self.memory(&root);
+        let users = self.users(&root, memory.evicts_anywhere().then_some(super::user::NEEDS_EVICT));
         let catalog_nodes = self.catalog_nodes(&root, &names);
         let access = self.access(&root, true);
-        let (memory, limit_has_unit) = self.memory(&root);
         let balance = self.balance(&root, valid_nodes);
         let spread = self.spread(&root).unwrap_or_default();
         let script_steps = self.script_steps(&root);

@@ -45,6 +45,8 @@ fn keeps_less(old: MemoryConfig, new: MemoryConfig) -> bool {
     capacity(new) < capacity(old)
         || new.limit_bytes < old.limit_bytes
         || new.policy != old.policy && new.policy.evicts()
+        || new.policy.evicts() && !new.spared().includes(old.spared())
+        || new.quotas.iter().any(|(number, bytes)| old.quotas.of(number).is_none_or(|before| bytes < before))
 }
 
 /// Top-level keys such as `version` and `base` describe the edit itself, and do not count.

@@ -4,6 +4,7 @@
 
 use super::parse::{Definitions, Keys, Reader, Section};
 use super::{ClientPolicy, LineColumn, ShardsFile};
+use crate::topology::gates::TENANTS_FROM;
 use crate::topology::history::{MODULE_TYPES_FROM, ONCE_FROM, PASTED_RULES_FROM, SEARCH_FROM};
 use crate::topology::rules::UserRules;
 
@@ -17,6 +18,12 @@ const LIMIT_MAX: u64 = 1_000_000_000;
 /// These keys were introduced with `user`, which carries their feature level.
 const USER_KEYS: Keys =
     Keys::of_first_release(&["name", "rules", "connections", "requests_per_second", "unchecked_scripts"]);
+
+/// The reasons for which a file cannot restrict users to databases.
+pub(super) const NEEDS_CLUSTER: &str = "only a cluster of nodes can restrict a user to some databases, because other \
+    servers would not check its scripts: remove this rule, and restrict the keys instead";
+pub(super) const NEEDS_EVICT: &str = "this user has databases of its own, but the eviction policy would remove keys from \
+    all of them: list the databases of the caches in [memory], as in `evict = [0]`";
 
 /// A `[[user]]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,13 +111,15 @@ impl ShardsFile {
 }
 
 impl Reader<'_> {
-    pub(super) fn users(&mut self, root: &Section<'_>) -> UserList {
+    /// `database_error` is the error for rules that restrict a user to some databases, if the file cannot have those.
+    pub(super) fn users(&mut self, root: &Section<'_>, database_error: Option<&str>) -> UserList {
         if root.get("user").is_none() {
             return UserList::default();
         }
         let mut names = Definitions::default();
         let sections = self.sections(root, "user", USER_KEYS, USERS_MAX);
-        let users = UserList(sections.iter().filter_map(|section| self.user(section, &mut names)).collect());
+        let users =
+            UserList(sections.iter().filter_map(|section| self.user(section, &mut names, database_error)).collect());
         let all_read = !users.is_empty() && users.0.len() == sections.len();
         if all_read && users.get(DEFAULT_USER).is_none() {
             let rule = "a file with users needs one called `default`, for clients that do not log in: `rules = \"off\"` \
@@ -120,7 +129,12 @@ impl Reader<'_> {
         users
     }
 
-    fn user(&mut self, section: &Section<'_>, names: &mut Definitions) -> Option<(UserConfig, LineColumn)> {
+    fn user(
+        &mut self,
+        section: &Section<'_>,
+        names: &mut Definitions,
+        database_error: Option<&str>,
+    ) -> Option<(UserConfig, LineColumn)> {
         self.check_keys(section);
         let name = self.name(section, "user", names);
         let [connections, requests_per_second] = ["connections", "requests_per_second"]
@@ -132,8 +146,16 @@ impl Reader<'_> {
             return None;
         }
         let rules = UserRules::parse(text.text).map_err(|error| self.broken(text.start, error.to_string())).ok()?;
-        if text.text.split_ascii_whitespace().any(|word| word.trim_matches(['(', ')']).eq_ignore_ascii_case("alldbs")) {
-            self.needs_level(PASTED_RULES_FROM);
+        for word in text.text.to_ascii_lowercase().split_ascii_whitespace().map(|word| word.trim_matches(['(', ')'])) {
+            if word == "alldbs" {
+                self.needs_level(PASTED_RULES_FROM);
+            } else if word == "resetdbs" || word.starts_with("db=") {
+                self.needs_level(TENANTS_FROM);
+            }
+        }
+        if let Some(error) = database_error.filter(|_| rules.all_selectors().any(|it| !it.denied_databases.is_empty()))
+        {
+            self.broken(text.start, error);
         }
         for rule in rules.all_selectors().flat_map(|it| &it.commands) {
             // Older releases accept any name with a dot, but report these as unknown.

@@ -17,8 +17,13 @@ impl CacheShare {
         if !memory.evicts() || limit_bytes == 0 || all_bytes <= limit_bytes {
             return None;
         }
-        let bytes = (u128::from(limit_bytes) * u128::from(arriving_bytes) / u128::from(all_bytes)) as u64;
         let unevictable_bytes = other_bytes.saturating_sub(memory.evictable_bytes());
+        // What arrives may lie in a database that loses no keys, so its leader may be unable to shrink it.
+        if !memory.sizing().spared.is_empty() {
+            let bytes = arriving_bytes.min(limit_bytes.saturating_sub(unevictable_bytes));
+            return (bytes > 0).then(|| Self::of(memory, bytes));
+        }
+        let bytes = (u128::from(limit_bytes) * u128::from(arriving_bytes) / u128::from(all_bytes)) as u64;
         (memory.is_cache() || unevictable_bytes <= limit_bytes - bytes).then(|| Self::of(memory, bytes))
     }
 
@@ -36,5 +41,25 @@ impl CacheShare {
 impl Drop for CacheShare {
     fn drop(&mut self) {
         self.memory.set_aside(-self.bytes.cast_signed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::memory::Weight;
+    use crate::topology::{DatabaseSet, EvictionPolicy, MemoryRecord, Revision};
+
+    #[test]
+    fn a_replica_that_may_not_shrink_gets_all_the_room_that_eviction_can_make() {
+        let cache_only = Some(DatabaseSet::EMPTY.with(0));
+        for (evict, evictable_bytes, share_bytes) in [(None, 800, 307), (cache_only, 800, 500), (cache_only, 200, 200)]
+        {
+            let (memory, mut record) = (NodeMemory::new(800), MemoryRecord::default());
+            (record.config.policy, record.config.evict) = (EvictionPolicy::AllkeysLru, evict);
+            memory.configure(record, Revision(1));
+            memory.reweigh(&Weight::default(), &Weight { data_bytes: 800, evictable_bytes, ..Weight::default() });
+            assert_eq!(CacheShare::set_aside(&memory, 500, 800).map(|share| share.bytes()), Some(share_bytes));
+        }
     }
 }

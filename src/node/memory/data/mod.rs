@@ -103,7 +103,8 @@ struct OfNode {
     overshoot_bytes: AtomicU64,
     has_disk: AtomicBool,
     evicts: AtomicBool,
-    is_volatile: AtomicBool,
+    /// Whether some keys are never evicted, because of a volatile policy or `evict`.
+    spares_keys: AtomicBool,
     /// The sum over all engines.
     weight: Mutex<Weight>,
     /// What eviction could free, roughly.
@@ -250,8 +251,9 @@ impl NodeMemory {
 
     /// How the node's keyspaces count their data.
     pub fn sizing(&self) -> LocalSizing {
-        let padding_bytes = lock(&self.0.node.settings).padding_bytes;
-        LocalSizing { level: Level::OLDEST, padding_bytes, frozen_copies: self.frozen_copies().counter() }
+        let settings = lock(&self.0.node.settings);
+        let (padding_bytes, spared) = (settings.padding_bytes, settings.cluster.config.spared());
+        LocalSizing { level: Level::OLDEST, padding_bytes, frozen_copies: self.frozen_copies().counter(), spared }
     }
 
     /// `edit` returns whether it changed anything.
@@ -271,7 +273,7 @@ impl NodeMemory {
             node.baseline_bytes.store(limit.max(self.data_bytes()), Relaxed);
             node.limit_bytes.store(limit, Relaxed);
             node.evicts.store(settings.evicts(), Relaxed);
-            node.is_volatile.store(config.policy.is_volatile(), Relaxed);
+            node.spares_keys.store(!config.evicts_all_keys(), Relaxed);
         }
         changes
     }
@@ -296,7 +298,7 @@ impl NodeMemory {
 
     /// Whether the policy evicts any key.
     pub fn is_cache(&self) -> bool {
-        self.evicts() && !self.0.node.is_volatile.load(Relaxed)
+        self.evicts() && !self.0.node.spares_keys.load(Relaxed)
     }
 
     /// The memory status that the node reports.
@@ -356,10 +358,10 @@ impl NodeMemory {
         }
         let node = &self.0.node;
         let above = |bytes: u64| bytes.saturating_sub(node.baseline_bytes.load(Relaxed));
-        // Keys written without an expiry cannot be evicted later.
+        // Keys written without an expiry, or to a spared database, cannot be evicted later.
         let risked = node.evictable_bytes.load(Relaxed).max(self.limit_bytes() / IN_FLIGHT_ONE_IN);
         above(self.data_bytes()) > node.overshoot_bytes.load(Relaxed)
-            || (node.is_volatile.load(Relaxed) && above(self.used_bytes()) > risked)
+            || (node.spares_keys.load(Relaxed) && above(self.used_bytes()) > risked)
     }
 
     /// The effective limit on data, or zero if there is none.

@@ -7,12 +7,14 @@ use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::request_kind::WriteKind;
 use crate::protocol::internal::split::next_part;
 use crate::protocol::resp::request::{Args, Span};
-use crate::topology::{Selection, Slot};
+use crate::topology::{DatabaseSet, Selection, Slot};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
     /// Whether it has a command that is flagged as adding data.
     pub adds: bool,
+    /// Whether such a command runs in a database that has reached its allowance.
+    pub exceeds_quota: bool,
     /// Scripts may add data or free it.
     pub has_scripts: bool,
     /// Whether it has any other write that is not known to free memory.
@@ -24,8 +26,14 @@ pub struct Demand {
 }
 
 impl Demand {
-    pub const REMOVAL: Self =
-        Self { adds: false, has_scripts: false, may_take_memory: false, obeys_grant: false, is_rejectable: true };
+    pub const REMOVAL: Self = Self {
+        adds: false,
+        exceeds_quota: false,
+        has_scripts: false,
+        may_take_memory: false,
+        obeys_grant: false,
+        is_rejectable: true,
+    };
     pub const SCRIPT: Self = Self { has_scripts: true, ..Self::REMOVAL };
     pub const GROWTH: Self = Self { adds: true, may_take_memory: true, ..Self::REMOVAL };
 
@@ -33,6 +41,7 @@ impl Demand {
         let (adds, may_take_memory) = (request_adds(kind, body, spans), may_take_memory(kind.body(body), spans));
         Self {
             adds,
+            exceeds_quota: false,
             has_scripts,
             may_take_memory,
             obeys_grant: matches!(kind, WriteKind::Transaction(_)),
@@ -69,6 +78,15 @@ pub fn request_adds(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> boo
         }
         body => body.any_command(spans, adds),
     }
+}
+
+/// Whether a request adds data to any of these databases. It begins with `selection`.
+pub fn adds_to(databases: DatabaseSet, body: RequestBody<'_>, selection: Selection, spans: &mut Vec<Span>) -> bool {
+    let may_select = matches!(body, RequestBody::Transaction(_)) && !databases.is_empty();
+    (may_select || databases.contains(selection.database))
+        && body.any_selected(selection, spans, |args, selection| {
+            databases.contains(selection.database) && resolve(args).is_ok_and(|spec| spec.flags.has(Flag::DenyOom))
+        })
 }
 
 /// Whether a request has a write command that is not known to free memory. Scripts are left to the grant.

@@ -3,15 +3,19 @@
 
 pub mod demand;
 pub mod prepared_growth;
+mod quota;
 pub mod raised_grant;
 pub mod reply_wait;
 
 use self::demand::Demand;
+use self::quota::Allowances;
 use super::data::{Headroom, NodeMemory, Tenant};
 use super::pressure::reclaiming::{KEPT_BYTES_MIN, Reclaiming};
+use crate::keyspace::Keyspace;
 use crate::planted::{self, Bug};
 use crate::protocol::internal::offer::{Offer, Pressure};
 use crate::protocol::script::Shortage;
+use crate::topology::{Catalog, DatabaseSet, ShardId};
 
 /// Smaller predictions are reclaimed only while a member is critical.
 const PREDICTION_BYTES_MIN: usize = 1 << 20;
@@ -40,6 +44,7 @@ pub struct ShardMemory {
     /// What all members of the shard offer.
     offer: Offer,
     reclaiming: Reclaiming,
+    allowances: Allowances,
 }
 
 impl ShardMemory {
@@ -59,7 +64,17 @@ impl ShardMemory {
         (self.offer, self.reclaiming) = (offer, reclaiming);
     }
 
-    /// Whether every write is admitted, so that nobody has to find out what it demands.
+    pub fn follow_quotas(&mut self, catalog: &Catalog, shard: ShardId) {
+        self.allowances.follow(catalog, shard);
+    }
+
+    /// The databases to which no write may add data, because of their quotas.
+    #[inline]
+    pub fn full_databases(&self, keyspace: Option<&Keyspace>) -> DatabaseSet {
+        self.allowances.full_databases(keyspace)
+    }
+
+    /// Whether every write within its quota is admitted, so that nobody has to find out what it demands.
     #[inline]
     pub fn is_calm(&self) -> bool {
         !self.offer.is_short() && !self.offer.is_critical && !self.node.is_full() && !self.node.is_eviction_behind()
@@ -70,7 +85,8 @@ impl ShardMemory {
         let offer = self.offer;
         let is_critical = offer.is_critical && !planted::is(Bug::CriticalIgnored);
         let shortage = if is_critical && offer.stays_critical() { Shortage::CriticalMemory } else { Shortage::Memory };
-        if demand.adds && demand.is_rejectable && (self.node.is_full() || offer.pressure == Pressure::Full) {
+        let is_full = demand.exceeds_quota || self.node.is_full() || offer.pressure == Pressure::Full;
+        if demand.adds && demand.is_rejectable && is_full {
             return Verdict::Reject(shortage);
         }
         if offer.has_frozen_copy && !planted::is(Bug::RemovalsCopyFrozenData) {

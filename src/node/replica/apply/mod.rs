@@ -10,6 +10,7 @@ pub(super) mod stops;
 use super::{Context, Replica, Turn, timing};
 use crate::consensus::{Committed, SnapshotPoint};
 use crate::keyspace::{Entry, EntryError, Keyspace, PREFETCHED_ENTRIES, unpack};
+use crate::node::answers::Timing;
 use crate::node::audit;
 use crate::node::forks::{ForkedWrite, WriteResult};
 use crate::node::machine::{EntryOutcome, Machine, MachineError, Marked};
@@ -222,6 +223,8 @@ impl Replica {
         self.watch.begin_part(part.index, part.number);
         turn.scratch.clear();
         self.log.take_read_nothing();
+        let timed = self.writes.waiter_at((part.index, part.number)).filter(|waiter| waiter.is_timed);
+        let timing = timed.map(|waiter| Timing::begin(waiter.ticket, turn.answers));
         let outcome = match &part.data {
             Ok(data) => self.apply_entry(data, part, turn),
             Err(error) => {
@@ -229,6 +232,9 @@ impl Replica {
                 EntryOutcome::Nothing
             }
         };
+        if let Some(timing) = timing {
+            timing.end(turn.answers);
+        }
         match outcome {
             EntryOutcome::Slow => return Some(Cause::Slow),
             EntryOutcome::Cold => return Some(Cause::Cold),

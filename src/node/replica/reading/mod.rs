@@ -23,7 +23,7 @@ use crate::consensus::Group;
 use crate::keyspace::{PREFETCHED_ENTRIES, Read, ReadAt, SourcePin, contained, is_search};
 use crate::net::Moment;
 use crate::node::TICK;
-use crate::node::answers::Ticket;
+use crate::node::answers::{Ticket, Timing};
 use crate::node::forks::{ForkedRead, ForkedSearch, SlowReads, parse_read};
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
@@ -298,7 +298,12 @@ impl ReadPath {
         }
         cx.turn.scratch.clear();
         let at = asked.read_at(clock);
-        match execute(cx.log, &asked, at, cx.turn.spans, cx.turn.scratch) {
+        let timing = (asked.covers || is_read_call(body)).then(|| Timing::begin(ticket, cx.turn.answers));
+        let outcome = execute(cx.log, &asked, at, cx.turn.spans, cx.turn.scratch);
+        if let Some(timing) = timing {
+            timing.end(cx.turn.answers);
+        }
+        match outcome {
             Ok(Read::Answered) => {
                 cx.counts.reads += 1;
                 cx.reply(ticket, reply_index(cx.log, &asked, Args::new(body, cx.turn.spans), at));

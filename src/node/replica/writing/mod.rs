@@ -32,7 +32,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Span;
 use crate::protocol::script::Shortage;
 use crate::reclaim::Reclaim;
-use crate::topology::{LogTime, Slot};
+use crate::topology::{Database, DatabaseSet, LogTime, Slot};
 
 /// A shorter blocking command has few keys.
 const WIDE_WAITER_BYTES: usize = 128;
@@ -132,7 +132,8 @@ impl Admission {
         cx: &mut Context<'_, '_>,
     ) {
         let &Incoming { head, body, ticket, deadline, permit } = request;
-        if !passes_moves(request, kind, migration, cx) || !self.has_room_for(request, kind, cx) {
+        let full_databases = self.memory.full_databases(cx.log.keyspace());
+        if !passes_moves(request, kind, migration, cx) || !self.has_room_for(request, kind, full_databases, cx) {
             return;
         }
         let time = cx.clock();
@@ -146,11 +147,16 @@ impl Admission {
             return cx.refuse(ticket, RefusalReason::Forgotten);
         }
         let rewritten;
-        let body = if scripts::may_call(kind, body) || scripts::is_read_by_hash(kind, body, cx.turn.spans) {
+        let has_calls = scripts::may_call(kind, body) || scripts::is_read_by_hash(kind, body, cx.turn.spans);
+        let body = if has_calls {
             // Another replica is about to lead.
-            let yields = self.room.room < Room::Enough && self.room.is_elsewhere;
-            let shortage = if yields { Err(RefusalReason::Busy) } else { Ok(self.shortage().map(of_script)) };
-            match scripts::prepare_calls(kind, body, time, shortage, cx) {
+            if self.room.room < Room::Enough && self.room.is_elsewhere {
+                return cx.refuse(ticket, RefusalReason::Busy);
+            }
+            let shortage = self.shortage().map(of_script);
+            let shortage_in =
+                |database: Database| shortage.or(full_databases.contains(database).then_some(Shortage::Memory));
+            match scripts::prepare_calls(kind, (body, head.selection), time, shortage_in, cx) {
                 Ok(other) => rewritten = other,
                 Err(reason) => return cx.refuse(ticket, reason),
             }
@@ -178,14 +184,22 @@ impl Admission {
         propose_guard(kind, head.slot, time, cx);
         let overhead_bytes = memory::key_overhead_bytes(self.memory(), kind, body, cx.turn.spans);
         let carry = |bytes: usize| self.memory().carry(bytes + overhead_bytes);
-        let waiting =
-            |bytes| Some(EntryWaiter { ticket, deadline, _in_flight: Some(carry(bytes)), permit: permit.transfer() });
+        let is_timed = has_calls || matches!(kind, WriteKind::Transaction(_));
+        let waiting = |bytes| {
+            Some(EntryWaiter { ticket, deadline, is_timed, _in_flight: Some(carry(bytes)), permit: permit.transfer() })
+        };
         cx.proposals.add(&entry, body.len(), cx.log.entry_level(), waiting);
     }
 
     /// Whether the shard has the disk space and the memory for a write. If not, this has answered it.
     #[inline(always)]
-    fn has_room_for(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+    fn has_room_for(
+        &self,
+        request: &Incoming<'_>,
+        kind: &WriteKind,
+        full_databases: DatabaseSet,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
         if self.room.room < Room::Enough
             && let Some(reason) = self.lacks_room_for(kind, request.body, cx.log, cx.turn.spans)
         {
@@ -198,14 +212,25 @@ impl Admission {
             cx.refuse(request.ticket, reason);
             return false;
         }
-        self.memory.is_calm() || matches!(kind, WriteKind::Cancel { .. }) || self.follow_verdict(request, kind, cx)
+        let exceeds_quota = !full_databases.is_empty()
+            && memory::adds_to(full_databases, kind.body(request.body), request.head.selection, cx.turn.spans);
+        self.memory.is_calm() && !exceeds_quota
+            || matches!(kind, WriteKind::Cancel { .. })
+            || self.follow_verdict(request, kind, exceeds_quota, cx)
     }
 
     /// Returns whether the write is admitted, and answers it otherwise.
     #[inline(never)]
-    fn follow_verdict(&self, request: &Incoming<'_>, kind: &WriteKind, cx: &mut Context<'_, '_>) -> bool {
+    fn follow_verdict(
+        &self,
+        request: &Incoming<'_>,
+        kind: &WriteKind,
+        exceeds_quota: bool,
+        cx: &mut Context<'_, '_>,
+    ) -> bool {
         let (has_scripts, is_rejectable) = (scripts::may_call(kind, request.body), may_reject(request, kind, cx.log));
-        match self.memory.verdict(Demand::of(kind, request.body, has_scripts, is_rejectable, cx.turn.spans)) {
+        let demand = Demand::of(kind, request.body, has_scripts, is_rejectable, cx.turn.spans);
+        match self.memory.verdict(Demand { exceeds_quota, ..demand }) {
             Verdict::Admit => return true,
             Verdict::Reject(_) => reject(request, kind, SizeLimit::Memory, cx),
             // This refusal gives the write more time.

@@ -110,6 +110,12 @@ impl PendingWrites {
         self.queue.len() + proposals.waiting() >= WRITES_WAITING_MAX
     }
 
+    /// The request that waits for the next part to be applied, if it is at this place.
+    #[inline]
+    pub fn waiter_at(&self, place: (LogIndex, u32)) -> Option<&EntryWaiter> {
+        self.queue.front().filter(|write| (write.index, write.part) == place).map(|write| &write.waiting)
+    }
+
     /// The tickets of the writes at this index and before it.
     pub fn up_to(&self, index: LogIndex) -> impl Iterator<Item = &Ticket> {
         self.queue.iter().take_while(move |write| write.index <= index).map(|write| &write.waiting.ticket)

@@ -20,7 +20,7 @@ use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Span, parse_array};
 use crate::protocol::script::{CallHead, SHORT_SOURCE_BYTES_MAX, Sha, Shortage, is_call, is_read_call, may_have_calls};
 use crate::reclaim::Reclaim;
-use crate::topology::{LogTime, Term};
+use crate::topology::{Database, LogTime, Selection, Term};
 
 /// When a shard's logged sources exceed this size, the next source replaces them all.
 const SOURCES_BYTES_MAX: usize = 16 << 20;
@@ -77,13 +77,13 @@ pub fn is_read_by_hash(kind: &WriteKind, body: &[u8], spans: &mut Vec<Span>) -> 
 }
 
 /// Logs the long script sources that a write needs. Returns the write's logged form, if that differs: without those sources, and with
-/// subscriber counts and any memory or disk shortage. `shortage` is an error if calls must be refused instead.
+/// subscriber counts and with the shortage, if any, of the database in which each call starts.
 #[inline(never)]
 pub fn prepare_calls(
     kind: &WriteKind,
-    body: &[u8],
+    (body, selection): (&[u8], Selection),
     time: LogTime,
-    shortage: Result<Option<Shortage>, RefusalReason>,
+    shortage_in: impl Fn(Database) -> Option<Shortage>,
     cx: &mut Context<'_, '_>,
 ) -> Result<Option<Vec<u8>>, RefusalReason> {
     if cx.log.backlog().is_behind_scripts() {
@@ -93,15 +93,14 @@ pub fn prepare_calls(
     if logged.term != term || logged.bytes > SOURCES_BYTES_MAX {
         *logged = LoggedSources { term, ..LoggedSources::default() };
     }
-    let shortage = shortage?;
     let is_transaction = matches!(kind, WriteKind::Transaction(_));
-    rewrite_calls(body, is_transaction, cx, |head, log, proposals| {
+    rewrite_calls((body, selection), is_transaction, cx, |head, database, log, proposals| {
         let source = head.source.filter(|source| source.len() <= SHORT_SOURCE_BYTES_MAX);
         if source.is_none() && !proposals.sources().shas.contains(&head.sha) {
             log_source(head, time, log, proposals)?;
         }
         head.source = source;
-        head.shortage = shortage;
+        head.shortage = shortage_in(database);
         Ok(())
     })
 }
@@ -111,16 +110,17 @@ pub fn with_subscribers(body: &[u8], is_transaction: bool, cx: &mut Context<'_, 
     if !may_have_calls(body) && !(is_transaction && LoggedMessage::may_be_in(body)) {
         return None;
     }
-    let Ok(rewritten) = rewrite_calls(body, is_transaction, cx, |_, _, _| Ok::<_, Infallible>(()));
+    let Ok(rewritten) =
+        rewrite_calls((body, Selection::DEFAULT), is_transaction, cx, |_, _, _, _| Ok::<_, Infallible>(()));
     rewritten
 }
 
 /// Gives each call and message its subscriber counts, and lets `edit` change its shortage or drop its source. `None` if nothing changes.
 fn rewrite_calls<E>(
-    body: &[u8],
+    (body, mut selection): (&[u8], Selection),
     is_transaction: bool,
     cx: &mut Context<'_, '_>,
-    mut edit: impl FnMut(&mut CallHead<'_>, &AppliedLog, &mut Proposals) -> Result<(), E>,
+    mut edit: impl FnMut(&mut CallHead<'_>, Database, &AppliedLog, &mut Proposals) -> Result<(), E>,
 ) -> Result<Option<Vec<u8>>, E> {
     let mut rest = match is_transaction {
         true => transaction::split(body, cx.turn.spans).map_or(&[][..], |sent| sent.requests()),
@@ -131,6 +131,7 @@ fn rewrite_calls<E>(
     let mut copied = 0;
     while let Some(request) = next_request(&mut rest, cx.turn.spans) {
         let args = Args::new(request, cx.turn.spans);
+        selection = transaction::selected(args, selection).unwrap_or(selection);
         if let Some(mut message) = LoggedMessage::of(args) {
             message.subscribers = count_subscribers(cx.turn.answers, message.is_sharded, message.channel);
             if message.subscribers > 0 {
@@ -144,7 +145,7 @@ fn rewrite_calls<E>(
         let cache = &mut cx.proposals.sources().channels;
         let subscribers = counter.count(&sent, args, cache, cx.log.keyspace(), cx.turn.answers);
         let mut head = CallHead { subscribers: &subscribers, ..sent };
-        edit(&mut head, cx.log, cx.proposals)?;
+        edit(&mut head, selection.database, cx.log, cx.proposals)?;
         if head.shortage != sent.shortage || head.source.is_some() != sent.source.is_some() || !subscribers.is_empty() {
             let end = body.len() - rest.len();
             rewritten.extend_from_slice(&body[copied..end - request.len()]);

@@ -7,7 +7,7 @@ use crate::keyspace::needs_review;
 use crate::node::txn::TxnContext;
 use crate::node::txn::participant::Participant;
 use crate::planted::{self, Bug};
-use crate::protocol::command::resolve_at;
+use crate::protocol::command::{Flag, resolve_at};
 use crate::protocol::internal::key_locks::KeyLock;
 use crate::protocol::internal::round::{Item, Receipt, Stage, can_be_staged};
 use crate::protocol::resp::request::{Args, Span, parse_array};
@@ -78,7 +78,10 @@ impl Taken {
         let Some(spec) = resolve_at(args, context.level).ok().filter(|spec| can_be_staged(spec, args, database)) else {
             return Receipt::Unfit;
         };
-        if item.request.len() > limits.value_bytes_max as usize {
+        // Such an item gets its error outside a round.
+        let exceeds_quota = context.full_databases.contains(database) && spec.flags.has(Flag::DenyOom);
+        if item.request.len() > limits.value_bytes_max as usize || exceeds_quota && !planted::is(Bug::StageIgnoresQuota)
+        {
             return Receipt::Unfit;
         }
         for key in spec.key_positions(args).map(|at| args.get(at)) {

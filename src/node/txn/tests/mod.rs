@@ -53,6 +53,7 @@ struct Leader {
     freezes: usize,
     is_disk_full: bool,
     shortage: Option<Shortage>,
+    full_databases: crate::topology::DatabaseSet,
     memory: NodeMemory,
     slow_steps: u64,
     is_stalled: bool,
@@ -101,6 +102,7 @@ impl Leader {
             freezes: 0,
             is_disk_full: false,
             shortage: None,
+            full_databases: Default::default(),
             memory: NodeMemory::default(),
             slow_steps: u64::MAX,
             is_stalled: false,
@@ -149,6 +151,8 @@ impl Leader {
             clock: TIME,
             is_awaited: &|_| true,
             shortage: self.shortage,
+            full_databases: self.full_databases,
+            stopwatch: &Moment::default,
             memory: &self.memory,
             kept_bytes_max: usize::MAX,
             room_bytes: u64::MAX,
@@ -176,7 +180,7 @@ impl Leader {
                 TxnAction::Refuse(_, reason) => self.refused.push(reason),
                 TxnAction::Freeze(_) => self.freezes += 1,
                 TxnAction::Fork(fork) => self.forks.push(fork),
-                TxnAction::Discard(_) => {}
+                TxnAction::Discard(_) | TxnAction::Charge(..) => {}
                 TxnAction::Delayed => self.is_delayed = true,
                 other @ TxnAction::Elsewhere(..) => panic!("{other:?}"),
             }

@@ -107,6 +107,8 @@ fn a_stage_leaves_out_what_it_cannot_lock_or_run() {
         format!("SORT {read}"),
     ];
     assert_eq!(a.stage(2, &lines), [Conflict, Staged, Conflict, Staged, Unfit, Unfit, Unfit]);
+    a.full_databases = a.full_databases.with(0);
+    assert_eq!(a.stage(4, &[format!("DEL {{{read}}}a"), format!("SET {{{read}}}b 1")]), [Staged, Unfit]);
     a.shortage = Some(Shortage::Memory);
     assert_eq!(a.stage(3, &[format!("GET {read}")]), [Unfit]);
 }

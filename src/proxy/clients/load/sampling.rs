@@ -4,8 +4,9 @@
 
 use crate::protocol::command::{CommandSpec, KeyFlag, Route};
 use crate::protocol::resp::request::Args;
+use crate::proxy::clients::core::{BackendState, Core};
 use crate::proxy::clients::session::Session;
-use crate::proxy::process::{SAMPLE_ONE_IN, WorkerStats};
+use crate::proxy::process::{SAMPLE_ONE_IN, UserStats, WorkerStats};
 use crate::random::Random;
 use crate::topology::Database;
 
@@ -71,7 +72,22 @@ pub fn count_sample(stats: &WorkerStats, database: Database, spec: &CommandSpec,
 
 #[inline(never)]
 pub fn count_for_user(session: &mut Session, stats: &WorkerStats, requests: u64) {
-    if let Some(seat) = session.seat_mut() {
-        seat.stats.get_or_insert_with(|| stats.user(&seat.user.config.name)).requests.add(requests);
+    if let Some(user) = stats_of_user(session, stats) {
+        user.requests.add(requests);
     }
+}
+
+/// Counts the time that a node has spent on a request.
+pub fn charge_user<B: BackendState>(core: &mut Core<B>, request_id: u64, microseconds: u64) {
+    if let Some(key) = core.requests.find(request_id).filter(|_| core.guard.has_users())
+        && let Some(client) = core.clients.get_mut(core.requests[key].client)
+        && let Some(user) = stats_of_user(&mut client.session, core.env.stats())
+    {
+        user.node_us.add(microseconds);
+    }
+}
+
+fn stats_of_user<'a>(session: &'a mut Session, stats: &WorkerStats) -> Option<&'a UserStats> {
+    let seat = session.seat_mut()?;
+    Some(seat.stats.get_or_insert_with(|| stats.user(&seat.user.config.name)))
 }

@@ -113,7 +113,16 @@ pub fn log_slow<B: BackendState>(
     env: &Env,
 ) {
     let (measure, address, name) = (took.as_micros() as u64, client.socket_address(), client.session.name());
-    let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard };
+    let request = SlowRequest {
+        args,
+        measure,
+        wall: env.wall(),
+        address,
+        name,
+        user: client.session.user_name(),
+        waited_for,
+        shard,
+    };
     env.server_state().slow_log.push(request, env.server_state().parameters.slow_log_entries());
 }
 
@@ -123,7 +132,16 @@ pub fn log_large<B: BackendState>(client: &Client<B>, args: Args<'_>, bytes: [us
     for log in (0..bytes.len()).filter(|log| bytes[*log] >= parameters.large_from_bytes()[*log]) {
         let (measure, address, name) = (bytes[log] as u64, client.socket_address(), client.session.name());
         let waited_for = WaitedFor::LargeValue;
-        let request = SlowRequest { args, measure, wall: env.wall(), address, name, waited_for, shard: None };
+        let request = SlowRequest {
+            args,
+            measure,
+            wall: env.wall(),
+            address,
+            name,
+            user: client.session.user_name(),
+            waited_for,
+            shard: None,
+        };
         env.server_state().large_logs[log].push(request, parameters.large_log_entries()[log]);
     }
 }

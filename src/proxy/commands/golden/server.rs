@@ -190,6 +190,7 @@ fn slow_requests_are_kept_in_a_ring() {
             wall,
             address: "1.2.3.4:5".parse().ok(),
             name: b"me",
+            user: "default",
             waited_for,
             shard,
         };

@@ -227,7 +227,9 @@ impl PubSub {
                 router.core.clients.wake(client);
             }
             Recipient::Placeholder(held, index) => {
-                if self.placeholders.fill(held, index, bytes) {
+                let key = self.placeholders.request_of(held).and_then(|id| router.core.requests.find(id));
+                let shown = key.and_then(|key| router.core.hide_key_channels(router.core.requests[key].client, bytes));
+                if self.placeholders.fill(held, index, shown.as_deref().unwrap_or(bytes)) {
                     self.advance_reply(router, held);
                 }
             }
@@ -428,6 +430,11 @@ impl PubSub {
                 Notice::Message { .. } | Notice::Event { .. } => {
                     let is_message = matches!(notice, Notice::Message { .. });
                     self.subscriptions.deliver(notice, published, &mut buffers, |id, message, shared| {
+                        if let Notice::Event { database, key, .. } = notice
+                            && !router.core.may_hear_of(id, database, key)
+                        {
+                            return;
+                        }
                         if is_message {
                             self.confirmations.await_replies(node, id, &router.core, &router.backend.nodes.links);
                         }

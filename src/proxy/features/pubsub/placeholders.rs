@@ -101,6 +101,11 @@ impl Placeholders {
         !reply.is_advancing
     }
 
+    /// The ID of the request that a held reply belongs to.
+    pub fn request_of(&self, held: usize) -> Option<u64> {
+        self.held.get(held).map(|reply| reply.request)
+    }
+
     /// The next step that may start, with the ID of its request and the recipient of its result.
     pub fn next_step(&mut self, held: usize) -> Option<(Step, u64, Recipient)> {
         let reply = &mut self.held[held];

@@ -21,12 +21,13 @@ const TEXT_BYTES_MAX: usize = 1024;
 const LINES_PER_SECOND_MAX: u32 = 20;
 
 /// The denial reasons, each with the name of its `INFO` counter.
-pub const REASONS: [(&str, &str); 5] = [
+pub const REASONS: [(&str, &str); 6] = [
     ("auth", "acl_access_denied_auth"),
     ("command", "acl_access_denied_cmd"),
     ("key", "acl_access_denied_key"),
     ("channel", "acl_access_denied_channel"),
     ("tls-cert", "acl_access_denied_tls_cert"),
+    ("database", "acl_access_denied_db"),
 ];
 
 /// A login that failed, or a request that was denied.
@@ -36,7 +37,7 @@ pub struct Incident {
     pub reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
     pub context: &'static str,
-    /// The command, key or channel.
+    /// The command, key, channel or database.
     pub object: Vec<u8>,
     /// The client's user, or the one that it tried to log in as.
     pub user: Vec<u8>,

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use super::command_stats::CommandTotals;
-use super::metrics::Counter;
 use super::metrics::rows::WorkerStats;
+use super::metrics::{Counter, UserStats};
 use super::server_stats::ServerStats;
 use crate::cluster::admin::LostLines;
 use crate::cluster::reload::follow::Followed;
@@ -274,6 +274,15 @@ impl Process {
     /// Requests by their command, and errors by their code, of all workers.
     pub fn command_totals(&self) -> CommandTotals {
         CommandTotals::of(self.workers.iter().map(|worker| &worker.command_stats))
+    }
+
+    /// One counter of each user that has sent a request, summed over the workers.
+    pub fn sum_by_user(&self, counter: fn(&UserStats) -> &Counter) -> BTreeMap<String, u64> {
+        let mut totals: BTreeMap<String, u64> = BTreeMap::new();
+        for user in self.workers.iter().flat_map(|worker| worker.users()) {
+            *totals.entry(user.name.clone()).or_default() += counter(&user).get();
+        }
+        totals
     }
 
     pub fn sum(&self, counter: impl Fn(&WorkerStats) -> &Counter) -> u64 {

@@ -216,8 +216,7 @@ impl Planner<'_> {
 
     /// Whether the nodes are expected to be full.
     pub fn is_cache(&self) -> bool {
-        let policy = self.catalog.memory.config.policy;
-        policy.evicts_all_keys()
+        self.catalog.memory.config.evicts_all_keys()
     }
 
     /// Takes the first members of a new shard back, so that they can be chosen again.

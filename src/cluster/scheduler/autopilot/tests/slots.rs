@@ -118,7 +118,7 @@ impl Loaded {
     /// No node may exceed its limit if it first gains all its slots, and then copies its largest between its own shards.
     fn check_peaks(&self) {
         let catalog = &self.model.catalog;
-        for name in catalog.nodes.keys().filter(|_| !catalog.memory.config.policy.evicts_all_keys()) {
+        for name in catalog.nodes.keys().filter(|_| !catalog.memory.config.evicts_all_keys()) {
             let limit = self.model.limits.get(name).copied().unwrap_or(self.model.limit_bytes);
             if limit == 0 {
                 continue;

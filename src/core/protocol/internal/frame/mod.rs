@@ -50,6 +50,8 @@ pub enum Kind {
     Reply = 17,
     /// Node to proxy: [`Refusal`].
     Refusal = 18,
+    /// Node to proxy, before a reply: `u64 id` of the request, then `u64 microseconds` that its user is charged for.
+    Cost = 19,
     /// Proxy to node: [`Heartbeat`].
     Heartbeat = 32,
     /// Node to proxy, in answer to a heartbeat or at once after a change: [`NodeStatus`].
@@ -119,6 +121,7 @@ impl Kind {
             16 => Self::Request,
             17 => Self::Reply,
             18 => Self::Refusal,
+            19 => Self::Cost,
             32 => Self::Heartbeat,
             33 => Self::Status,
             34 => Self::Catalog,

@@ -77,6 +77,20 @@ impl EventClass {
     }
 }
 
+/// How the channels begin that are named after a key.
+pub const KEY_CHANNELS: &[u8] = b"__keyspace@";
+
+/// The database and the key that a message tells about, if its channel is one of [`event_messages`].
+pub fn event_subject<'a>(channel: &'a [u8], body: &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let of_key = channel.strip_prefix(KEY_CHANNELS);
+    let rest = of_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let subject = rest.strip_prefix(b"__:")?;
+    // A Redis server may have more databases than any rule can name.
+    let database = str::from_utf8(digits).ok()?.parse().unwrap_or(u8::MAX);
+    Some((database, if of_key.is_some() { subject } else { body }))
+}
+
 /// Calls `each` for both messages of an event, with the `notify-keyspace-events` letter, channel and body. `channel` is scratch space.
 pub fn event_messages(
     (database, name, key): (u8, &[u8], &[u8]),
@@ -88,5 +102,20 @@ pub fn event_messages(
         write!(channel, "{start}@{database}__:").expect("a vector takes all bytes");
         channel.extend_from_slice(subject);
         each(letter, channel, body);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_messages_of_an_event_name_its_key() {
+        let key = &b"a__:b"[..];
+        event_messages((12, b"set", key), &mut Vec::new(), |_, channel, body| {
+            assert_eq!(event_subject(channel, body), Some((12, key)));
+        });
+        assert_eq!(event_subject(b"__keyevent@300__:del", key), Some((u8::MAX, key)));
+        assert_eq!(event_subject(b"__redis__:invalidate", key), None);
     }
 }

@@ -43,7 +43,7 @@ use crate::protocol::reports::poison::{EntrySummary, PoisonEntry};
 use crate::protocol::reports::slots::SlotReport;
 use crate::topology::config::ClientPolicy;
 use crate::topology::gates::CLOSED_BY_DEFAULT_FROM;
-use crate::topology::{Catalog, ShardId};
+use crate::topology::{Catalog, Database, ShardId};
 use rows::{
     AUTOPILOT_GAUGES, BALANCE_GAUGES, LOAD_COUNTERS, LOAD_GAUGES, NODE_GAUGES, OfNode, OfReplica, REPLICA_COUNTERS,
     REPLICA_GAUGES, SLOT_GAUGES,
@@ -132,6 +132,8 @@ struct PublishedReplica {
     load: ReplicaLoad,
     held: Holdings,
     databases: Vec<DatabaseReport>,
+    /// The most that the shard may hold of each database that has a quota.
+    allowances: Vec<(Database, u64)>,
     /// The entry that keeps it from applying its log.
     poison: Option<PoisonEntry>,
 }
@@ -246,6 +248,10 @@ impl PublishedReplica {
                 load: ReplicaLoad::default(),
                 held: of.usage.by_type,
                 databases: replica.machine().databases(),
+                allowances: catalog.filter(|_| replica.keyspace().is_some()).map_or_else(Vec::new, |catalog| {
+                    let with_allowance = |database| Some((database, catalog.allowance(replica.shard(), database)?));
+                    catalog.spread.databases().filter_map(with_allowance).collect()
+                }),
                 poison: replica.poison_report().and_then(|report| report.blocking_entry().cloned()),
             }
         });
@@ -375,7 +381,13 @@ fn holdings(registry: &mut Registry, replicas: &[PublishedReplica]) {
                 vec![("shard", replica.shard.clone()), ("database", held.database.number().to_string())];
             let help = "1 while an import holds the expiry of this database";
             gauges.push((("database_expiry_held", help, u64::from(held.is_held)), labels.clone()));
+            let help = "Size of each database in this node's replica, as limits and quotas count it";
+            gauges.push((("database_bytes", help, held.bytes.unwrap_or(0)), labels.clone()));
             gauges.push((("database_keys", "Keys by database in this node's replica", held.keys), labels));
+        }
+        for (database, bytes) in &replica.allowances {
+            let labels: Labels = vec![("shard", replica.shard.clone()), ("database", database.number().to_string())];
+            gauges.push((("database_allowance_bytes", "The shard's part of a database's quota", *bytes), labels));
         }
     }
     // A database number whose `spread` changed may have keys from before and after, so sum them.
@@ -434,7 +446,7 @@ mod tests {
     use crate::keyspace::ValueType;
     use crate::node::replica::TransferReason;
     use crate::protocol::reports::poison::{ApplyFailure, EntryPlace};
-    use crate::topology::{Database, LogIndex};
+    use crate::topology::LogIndex;
 
     /// A node omits a metric that has no value, so this one has a value for each.
     #[test]
@@ -445,6 +457,7 @@ mod tests {
             gauges: read(REPLICA_GAUGES, |_| 0),
             counters: read(REPLICA_COUNTERS, |_| 0),
             databases: vec![DatabaseReport { database: Database::FIRST, keys: 1, bytes: None, is_held: false }],
+            allowances: vec![(Database::FIRST, 1)],
             poison: Some(PoisonEntry { place, failure: ApplyFailure::Panic, was_starting: false, summary: None }),
             ..PublishedReplica::default()
         };
@@ -494,6 +507,7 @@ mod tests {
             load: ReplicaLoad::default(),
             held,
             databases: vec![DatabaseReport { database: Database::FIRST, keys: 1, bytes: None, is_held: false }],
+            allowances: vec![(Database::FIRST, 1)],
             poison: None,
         };
         let mut root = Registry::default();

@@ -47,6 +47,7 @@ pub struct LoadMeter {
     commands: CommandTotals,
     shards: BTreeMap<ShardName, Counts>,
     users: BTreeMap<String, u64>,
+    user_node_us: BTreeMap<String, u64>,
     hot_keys: HotKeys,
     /// The cached slow requests, with the slow log version that they came from.
     slow: (u64, Vec<SlowReport>),
@@ -77,6 +78,7 @@ impl LoadMeter {
             commands: CommandTotals::default(),
             shards: BTreeMap::new(),
             users: BTreeMap::new(),
+            user_node_us: BTreeMap::new(),
             hot_keys: HotKeys::default(),
             slow: (0, Vec::new()),
         }
@@ -102,7 +104,8 @@ impl LoadMeter {
             clients: self.process.clients(),
             waiting: self.process.sum(|worker| &worker.waiting),
             shards: self.count_shards(),
-            users: self.count_users(),
+            users: busiest_users(&mut self.users, self.process.sum_by_user(|user| &user.requests)),
+            user_node_us: busiest_users(&mut self.user_node_us, self.process.sum_by_user(|user| &user.node_us)),
             slow: self.newest_slow(),
             ..LoadReport::default()
         };
@@ -167,17 +170,6 @@ impl LoadMeter {
         busiest.map(|(name, counts)| (name.clone(), counts.tally())).collect_map()
     }
 
-    fn count_users(&mut self) -> BTreeMap<String, u64> {
-        let mut totals: BTreeMap<String, u64> = BTreeMap::new();
-        for user in self.process.workers.iter().flat_map(|worker| worker.users()) {
-            *totals.entry(user.name.clone()).or_default() += user.requests.get();
-        }
-        let before = std::mem::replace(&mut self.users, totals);
-        let new = self.users.iter().map(|(name, total)| (name, total - before.get(name).unwrap_or(&0)));
-        let busy = new.filter(|(_, requests)| *requests > 0).collect();
-        greatest(busy, USERS_MAX, |requests| *requests).map(|(name, requests)| (name.clone(), requests)).collect_map()
-    }
-
     fn newest_slow(&mut self) -> Vec<SlowReport> {
         let log = &self.server_state.slow_log;
         if log.version() != self.slow.0 {
@@ -209,6 +201,14 @@ impl Counts {
         let requests = self.requests.max(self.failed);
         Tally { requests, failed: self.failed, latencies: self.latencies[..used].to_vec() }
     }
+}
+
+/// Replaces the users' totals, and returns the greatest increases.
+fn busiest_users(known: &mut BTreeMap<String, u64>, totals: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    let before = std::mem::replace(known, totals);
+    let new = known.iter().map(|(name, total)| (name, total - before.get(name).unwrap_or(&0)));
+    let busy = new.filter(|(_, count)| *count > 0).collect();
+    greatest(busy, USERS_MAX, |count| *count).map(|(name, count)| (name.clone(), count)).collect_map()
 }
 
 /// Up to `most` entries with the greatest weight.

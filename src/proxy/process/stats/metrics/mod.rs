@@ -167,6 +167,8 @@ pub struct UserStats {
     pub name: String,
     /// Accepted requests.
     pub requests: Counter,
+    /// The time that nodes have reported for its requests.
+    pub node_us: Counter,
 }
 
 /// Refusal counts, indexed by reason. Reason numbers start at 1.
@@ -195,7 +197,12 @@ impl WorkerStats {
     /// A user's counters, which are created on first use.
     pub fn user(&self, name: &str) -> Arc<UserStats> {
         let known = lock(&self.users).iter().find(|it| it.name == name).cloned();
-        known.unwrap_or_else(|| add(&self.users, UserStats { name: name.to_owned(), requests: Counter::default() }))
+        known.unwrap_or_else(|| {
+            add(
+                &self.users,
+                UserStats { name: name.to_owned(), requests: Counter::default(), node_us: Counter::default() },
+            )
+        })
     }
 
     pub fn users(&self) -> Vec<Arc<UserStats>> {
