@@ -20,6 +20,8 @@ const VOTE_WAIT_DOUBLINGS_MAX: u32 = 4;
 const SYNCS_PER_STEP: usize = 2;
 /// A longer sync says more about this replica's disk than about those of the others.
 const SYNC_TICKS_MAX: usize = 120;
+/// A transfer waits at most this long for the syncs of its target, because writes wait too.
+const TRANSFER_SYNC_TICKS_MAX: usize = 160;
 
 /// Tracks elections that have not produced a leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -110,8 +112,7 @@ impl Group {
         }
         // A single-voter group elects itself without messages, so nothing else orders its election after its pending writes.
         if self.unpersisted.is_empty() || !self.votes_alone() || self.raw.raft.state == StateRole::Leader {
-            let awaited =
-                self.raw.raft.lead_transferee.filter(|to| self.succession.insists() && self.lacks_entries(*to));
+            let awaited = self.raw.raft.lead_transferee.filter(|to| self.renews_transfer(*to));
             if self.would_stand() {
                 self.prepare_sole_election();
             }
@@ -120,6 +121,13 @@ impl Group {
                 self.transfer(ReplicaId(to));
             }
         }
+    }
+
+    /// Whether a transfer continues although raft-rs times it out. Its target syncs the log, and then its new term, before it asks for
+    /// votes. A write that this leader accepted meanwhile would make it lose the election.
+    fn renews_transfer(&self, to: u64) -> bool {
+        let syncing_ticks = (2 * SYNCS_PER_STEP * self.elections.sync_ticks).min(TRANSFER_SYNC_TICKS_MAX);
+        self.succession.transfer_ticks() <= syncing_ticks || self.succession.insists() && self.lacks_entries(to)
     }
 
     fn lacks_entries(&self, member: u64) -> bool {

@@ -22,6 +22,8 @@ pub(super) struct Succession {
     offered: Vec<(ReplicaId, u32)>,
     /// For how many more ticks the present transfer is renewed when it times out.
     insisting_ticks: u32,
+    /// How long the present transfer has lasted.
+    transfer_ticks: usize,
 }
 
 impl Succession {
@@ -37,6 +39,7 @@ impl Succession {
     /// Advances the timers of transfers. `transferee` is the target of a transfer in progress.
     pub(super) fn tick(&mut self, leads: bool, transferee: Option<ReplicaId>) {
         self.insisting_ticks = if transferee.is_some() { self.insisting_ticks.saturating_sub(1) } else { 0 };
+        self.transfer_ticks = if transferee.is_some() { self.transfer_ticks + 1 } else { 0 };
         self.offered.retain_mut(|(voter, ticks)| {
             *ticks -= 1;
             leads && *ticks > 0 && Some(*voter) != transferee
@@ -55,6 +58,10 @@ impl Succession {
 
     pub(super) const fn insists(&self) -> bool {
         self.insisting_ticks > 0
+    }
+
+    pub(super) const fn transfer_ticks(&self) -> usize {
+        self.transfer_ticks
     }
 
     /// Whether a transfer to this voter has been tried recently.

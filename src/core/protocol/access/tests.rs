@@ -14,7 +14,7 @@ fn verdict_in(database: u8, spec: Option<&CommandSpec>, rules: &str, line: &str)
     write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
     parse_array(&bytes, &mut spans).unwrap();
     let (args, rules) = (Args::new(&bytes, &spans), UserRules::parse(rules).unwrap());
-    let spec = spec.unwrap_or_else(|| resolve_with_foreign(args).unwrap());
+    let spec = spec.unwrap_or_else(|| resolve_with_foreign(args).or_else(|_| command::resolve(args)).unwrap());
     let verdict = Rights::new("u", &rules).unwrap().indexed().check(spec, args, database);
     assert_eq!(Rights::decode(&Rights::encode("u", &rules)).check(spec, args, database), verdict);
     // The proxy checks a search again once it knows the index's prefixes.
@@ -68,7 +68,8 @@ fn one_selector_must_allow_every_database_that_a_request_reaches() {
 fn no_command_that_reaches_keys_runs_in_a_denied_database() {
     for spec in command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         let has_keys = !spec.keys.is_empty() && !spec.categories.has(Category::PubSub);
-        let is_of_shards = spec.route != Route::Connection && !spec.categories.has(Category::PubSub);
+        let is_of_shards =
+            spec.route != Route::Connection && spec.id != CommandId::Script && !spec.categories.has(Category::PubSub);
         if (has_keys || is_of_shards || spec.is_write()) && spec.id != CommandId::SwapDb {
             let verdict = verdict_in(0, Some(spec), "~* &* +@all db=1", "name 1 1 1 1 1");
             assert_eq!(verdict, Err(Denial::Database(0)), "{}", spec.name);

@@ -18,7 +18,8 @@ const BEHIND_ENTRIES_MIN: u64 = 16;
 #[inline]
 pub(in crate::node) fn catches_up(replica: &Replica) -> bool {
     let group = replica.group();
-    let is_far_behind = || !group.leads() && group.known_commit().0 >= replica.applied().0 + BEHIND_ENTRIES_MIN;
+    // During a run, `applied` already counts all of its entries.
+    let is_far_behind = || !group.leads() && group.known_commit().0 >= replica.log.state_index().0 + BEHIND_ENTRIES_MIN;
     (replica.reads.is_starting() || replica.snapshots.turn.is_engaged() || is_far_behind())
         && replica.keyspace().is_some_and(|keyspace| !keyspace.is_tiered())
 }

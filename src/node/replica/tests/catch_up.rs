@@ -134,9 +134,10 @@ fn with_unapplied_bitmaps() -> Story {
     assert_eq!(story.trio.replica(AWAY).group().last_index(), story.trio.replica(0).applied());
     let follower = story.trio.engines[AWAY].replica_mut(SHARD).unwrap();
     follower.admission.memory().share_machine(1000 << 20);
-    follower.admission.memory().account(0, follower.admission.memory().admissible_bytes().unwrap());
     follower.admission.memory().become_short();
     follower.log.backlog_mut().resume();
+    let offer = Offer { pressure: Pressure::Short, ..Offer::UNLIMITED };
+    story.trio.engines[AWAY].set_conditions(Arc::new(Conditions { offer, ..Conditions::default() }));
     story
 }
 
