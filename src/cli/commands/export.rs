@@ -23,6 +23,8 @@ use crate::net::{Clock, Entropy};
 use crate::protocol::internal::export::{ExportCounts, ExportDialect, LoadedModules, Omission};
 use crate::protocol::prose::{joined, size};
 use crate::storage::WholeFile;
+use crate::topology::gates::MAPPED_EXPORTS_FROM;
+use crate::topology::{Catalog, DATABASE_NUMBERS, DatabaseMap, DatabasePair};
 
 /// `pontoon export`.
 #[derive(Clone, Debug, Args)]
@@ -37,6 +39,9 @@ pub struct ExportArgs {
     loaders: Option<Loaders>,
     #[command(flatten)]
     modules: ModulesFlag,
+    /// Export only this database, optionally under another number, as in 4=0, and no functions; can be repeated
+    #[arg(long, value_name = "SOURCE[=TARGET]")]
+    db: Vec<DatabasePair>,
     /// Leave out the shards that have no leader, and list what is missing
     #[arg(long)]
     skip_lost: bool,
@@ -96,6 +101,21 @@ impl ModulesFlag {
     }
 }
 
+impl ExportArgs {
+    fn databases(&self, catalog: &Catalog) -> anyhow::Result<Option<DatabaseMap>> {
+        if self.db.is_empty() {
+            return Ok(None);
+        }
+        if catalog.level < MAPPED_EXPORTS_FROM {
+            bail!("--db needs feature level {MAPPED_EXPORTS_FROM}: run `pontoon upgrade --finish` first");
+        }
+        if let Some(pair) = self.db.iter().find(|pair| pair.source >= DATABASE_NUMBERS.into()) {
+            bail!("the cluster has no database {}: give --db one from 0 to {}", pair.source, DATABASE_NUMBERS - 1);
+        }
+        DatabaseMap::new(&self.db, None).map(Some).map_err(anyhow::Error::msg)
+    }
+}
+
 /// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Exported {
@@ -116,7 +136,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
         bail!("{name} exists and is not an RDB file, so it is not overwritten: name another file, or remove it");
     }
     let (operator, _, gathered) = args.files.gather("export").await?;
-    catalog_of(&gathered)?;
+    let databases = args.databases(catalog_of(&gathered)?)?;
     let whole = (!to_stdout).then(|| WholeFile::create(&args.file)).transpose();
     let whole = whole.map_err(ExportError::from).with_context(|| format!("cannot write {name}"))?;
     let usual_modules = if args.loaders.is_some() { LoadedModules::NONE } else { LoadedModules::ALL };
@@ -127,6 +147,7 @@ pub async fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
         dialect: args.loaders.map(Loaders::dialect),
         modules: args.modules.loaded().unwrap_or(usual_modules),
         functions_only: false,
+        databases,
         skips_lost: args.skip_lost,
         clock,
         entropy,

@@ -41,6 +41,9 @@ struct Outcome {
     libraries: u64,
     left_out: Vec<LeftOutGroup>,
     comparison: Option<ImportComparison>,
+    /// Whether a cutover has left the source accepting writes, which are lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    source_accepts_writes: bool,
     /// After a cutover (`--switch`): how to make each source server accept writes again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     way_back: Vec<String>,
@@ -61,8 +64,20 @@ pub async fn run(args: ImportArgs) -> Result<ExitCode> {
     let (elapsed_ms, left_out) = (job.clock.now().since(began).as_millis() as u64, lock(&job.account).groups());
     let way_back = if result == Ending::Switched { crate::tools::import::redis::way_back(&job)? } else { Vec::new() };
     let kept_examples = lock(&job.kept).groups().into_iter().flat_map(|group| group.examples).collect();
-    let outcome =
-        Outcome { result, elapsed_ms, keys, kept, kept_examples, commands, libraries, left_out, comparison, way_back };
+    let source_accepts_writes = result == Ending::Switched && crate::tools::import::redis::follows_by_passes(&job);
+    let outcome = Outcome {
+        result,
+        elapsed_ms,
+        keys,
+        kept,
+        kept_examples,
+        commands,
+        libraries,
+        left_out,
+        comparison,
+        source_accepts_writes,
+        way_back,
+    };
     if job.args.json {
         print_json(&outcome)?
     } else {
@@ -157,12 +172,19 @@ impl Outcome {
         let others = [(self.commands, "commands"), (self.libraries, "libraries"), (self.kept, "keys already existed")];
         let others: String =
             others.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}")).collect();
-        let (written, to) = (format!("{} keys{others}, in {}", self.keys, duration(self.elapsed_ms)), &job.args.to);
+        let written = format!("{} keys{others}, in {}", self.keys, duration(self.elapsed_ms));
+        let moved = job.claimed().into_iter().filter(|(source, target)| *source != target.number());
+        let moved: String =
+            moved.map(|(source, target)| format!(", where their database {source} is {target}")).collect();
+        let to = &job.args.to;
         lines.extend(match self.result {
             Ending::Compared => None,
             Ending::Imported => Some(format!("imported {written}")),
+            Ending::Switched if self.source_accepts_writes => Some(format!(
+                "the source still accepts writes, and any that it gets from now on is lost: point clients at {to} now{moved}"
+            )),
             Ending::Switched => {
-                Some(format!("the source refuses writes, and all of them have arrived: point clients at {to} now"))
+                Some(format!("the source refuses writes, and all of them have arrived: point clients at {to} now{moved}"))
             }
             Ending::Released => Some("keys expire again".to_owned()),
             Ending::Stopped if job.claimed().is_empty() => Some("stopped".to_owned()),

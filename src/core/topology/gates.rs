@@ -58,6 +58,8 @@ gates! {
         DIVIDED_MACHINES_FROM,
         /// `evict`, `quota` and `db=` rules divide a cluster among applications, and nodes report the time that a request took.
         TENANTS_FROM,
+        /// An export can have only some databases, under other numbers. An older node would ignore that, and export everything.
+        MAPPED_EXPORTS_FROM,
     }
 }
 

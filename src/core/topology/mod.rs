@@ -7,6 +7,7 @@ pub mod catalog;
 pub mod compact;
 pub mod config;
 mod database;
+mod database_map;
 pub mod flag_values;
 pub mod gates;
 pub mod history;
@@ -30,6 +31,7 @@ pub use config::{
     ShardsFile,
 };
 pub use database::{DATABASE_NUMBERS, Database, DatabaseSet, Selection, Spread};
+pub use database_map::{DatabaseMap, DatabasePair, TargetDatabase};
 pub use ids::{
     ClusterId, Epoch, Incarnation, LogIndex, LogTime, NodeName, ReplicaId, Revision, SessionId, ShardId, ShardName,
     Term, WriteId,

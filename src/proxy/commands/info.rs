@@ -383,7 +383,10 @@ fn hot_keys(lines: &mut Lines, _: &ServerStats) {
     }
 }
 
-fn room(lines: &mut Lines, _: &ServerStats) {
+fn room(lines: &mut Lines, server_stats: &ServerStats) {
+    for (number, bytes) in server_stats.memory.config.quotas.iter() {
+        lines.put(&format!("quota_{number}"), bytes);
+    }
     for (number, room) in std::mem::take(&mut lines.rooms).iter().enumerate() {
         lines.put(&format!("node_{number}"), room);
     }

@@ -1,8 +1,11 @@
 //! Tells the operator which flag helps.
 
+use super::evictions::may_lose_keys;
 use super::job::ImportJob;
 use super::redis::server::RedisMaster;
+use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{Endpoint, ErrorReply, RespValue};
+use crate::protocol::prose::named;
 
 /// One of the two servers that an import logs in at.
 #[derive(Clone, Copy)]
@@ -36,6 +39,20 @@ pub fn with_login_advice(error: anyhow::Error, side: Side) -> anyhow::Error {
         return error;
     };
     error.context(LoginAdvice(advice))
+}
+
+/// Warns if a source never evicts keys, but the cluster may evict them from its target.
+pub fn warn_of_eviction(job: &ImportJob, masters: &[RedisMaster]) {
+    let Some(master) = masters.first() else { return };
+    let info = master.endpoint().connect().and_then(|mut it| ServerInfo::ask_all(&mut it, &["memory", "keyspace"]));
+    let Some(info) = info.ok().filter(|info| info.text("maxmemory_policy") == "noeviction") else { return };
+    let targets = info.databases().filter_map(|(database, _)| job.map.target(database));
+    if let Some(targets) = named(targets.filter(|target| may_lose_keys(job, *target).unwrap_or(false))) {
+        tracing::warn!(
+            "the source evicts no keys, but the cluster may evict them from database {targets}: leave that out of `evict` \
+             in [memory]"
+        );
+    }
 }
 
 /// Warns if applications that probe for a Redis Cluster will find one at the proxy, but did not at the source. `masters` is empty for

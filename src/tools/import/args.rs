@@ -9,7 +9,7 @@ use clap::Args;
 use crate::protocol::deadlines;
 use crate::tools::workspace::WorkFlags;
 use crate::topology::flag_values::{host_port, rate};
-use crate::topology::{DATABASE_NUMBERS, HostPort};
+use crate::topology::{DatabaseMap, DatabasePair, HostPort, TargetDatabase};
 
 const EXIT_CODES: &str = "Exit codes: 0 success, or stopped by a signal while following its source; 1 failed, not \
     finished, or --compare found differences; 2 usage error; 3 like 0, but something was left out or evicted";
@@ -20,11 +20,11 @@ const PASSWORD_IN_ADDRESS: &str = "a password here would show in `ps`: use --sou
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub struct ImportArgs {
-    /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir
-    #[arg(value_parser = source, required_unless_present = "release")]
-    pub source: Option<SourceAddress>,
-    /// Address of a proxy of the target cluster (rediss://HOST:PORT with TLS)
-    #[arg(long, env = "PONTOON_TO", value_name = "HOST:PORT", value_parser = proxy)]
+    /// redis://HOST:PORT (rediss:// with TLS), memcached://HOST:PORT, gobeansdb://HOST:PORT, an RDB or AOF file (- is standard input), or an appendonlydir. Several Redis servers go into the same databases
+    #[arg(value_name = "SOURCE", value_parser = source, required_unless_present = "release")]
+    pub sources: Vec<SourceAddress>,
+    /// Address of a proxy of the target cluster (rediss://HOST:PORT with TLS). With /N, database 0 goes to database N
+    #[arg(long, env = "PONTOON_TO", value_name = "HOST:PORT[/N]", value_parser = target)]
     pub to: ProxyAddress,
     /// Import only keys that match this pattern
     #[arg(long = "match", value_name = "GLOB")]
@@ -32,9 +32,9 @@ pub struct ImportArgs {
     /// For memcached or GoBeansDB: import only the keys in this file, one per line. Required if the source cannot list its keys
     #[arg(long, value_name = "FILE", conflicts_with = "release")]
     pub keys: Option<PathBuf>,
-    /// Import only this database
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
-    pub db: Option<u32>,
+    /// Import only this database, optionally into another, as in 0=4; can be repeated
+    #[arg(long, value_name = "SOURCE[=TARGET]")]
+    pub db: Vec<DatabasePair>,
     /// Import into databases that are in use: add only the missing keys, with their current values in the source
     #[arg(long, conflicts_with = "switch")]
     pub merge: bool,
@@ -44,20 +44,23 @@ pub struct ImportArgs {
     /// Read Redis with SCAN and DUMP instead of replicating it. Concurrent writes may be missed
     #[arg(long, conflicts_with = "switch")]
     pub scan: bool,
-    /// Compare all keys, or N of them, with the source and write nothing. With --switch: how many keys to compare (default: 1000)
+    /// Compare all keys, or N of them, with the source and write nothing. With --switch: how many keys to compare (default: 1000; always all for a source without PSYNC)
     #[arg(long, value_name = "N", num_args = 0..=1, value_parser = clap::value_parser!(u64).range(1..))]
     pub compare: Option<Option<u64>>,
     /// Cut over once the cluster has caught up: make Redis refuse writes, apply the last ones, compare, and finish the import
     #[arg(long)]
     pub switch: bool,
+    /// For a source without PSYNC, which cannot be made to refuse writes: confirm that all its writers and consumers have stopped
+    #[arg(long, requires = "switch")]
+    pub writers_stopped: bool,
     /// Cut over even if some data was left out
     #[arg(long, requires = "switch")]
     pub allow_left_out: bool,
     /// Replace the cluster's copy even if the source has restarted with less than half as many keys
     #[arg(long, conflicts_with_all = ["merge", "release"])]
     pub allow_shrink: bool,
-    /// End an import in all databases, or only in that of --db: keys expire again, clients may write, and an unfinished switch is undone
-    #[arg(long, conflicts_with_all = ["source", "merge", "scan", "compare", "switch", "pattern"])]
+    /// End an import, or only its hold on the databases of --to or --db: keys expire again, clients may write, and an unfinished switch is undone
+    #[arg(long, conflicts_with_all = ["sources", "merge", "scan", "compare", "switch", "pattern"])]
     pub release: bool,
     /// Rate limit for writes to the cluster, like 16mb
     #[arg(long, env = "PONTOON_BYTES_PER_SECOND", value_name = "BYTES", value_parser = rate)]
@@ -112,16 +115,17 @@ impl ImportArgs {
     /// The flags of a merge whose keys come from this process, and which keeps no state.
     pub fn merging(to: ProxyAddress, proxy: ProxyLogin, work: WorkFlags) -> Self {
         Self {
-            source: None,
+            sources: Vec::new(),
             to,
             pattern: None,
             keys: None,
-            db: None,
+            db: Vec::new(),
             merge: true,
             replace: false,
             scan: false,
             compare: None,
             switch: false,
+            writers_stopped: false,
             allow_left_out: false,
             allow_shrink: false,
             release: false,
@@ -132,6 +136,15 @@ impl ImportArgs {
             json: false,
             logins: LoginFlags { proxy, source_user: None, source_password_file: None, source_tls: None },
         }
+    }
+
+    pub fn database_map(&self) -> anyhow::Result<DatabaseMap> {
+        DatabaseMap::new(&self.db, self.to.database).map_err(anyhow::Error::msg)
+    }
+
+    /// Whether the flags name target databases, instead of giving each database its own number.
+    pub const fn names_targets(&self) -> bool {
+        !self.db.is_empty() || self.to.database.is_some()
     }
 
     pub const fn keeps_existing(&self) -> bool {
@@ -185,6 +198,7 @@ fn source(text: &str) -> Result<SourceAddress, String> {
 pub struct ProxyAddress {
     address: HostPort,
     pub is_tls: bool,
+    pub database: Option<TargetDatabase>,
 }
 
 impl fmt::Display for ProxyAddress {
@@ -196,7 +210,17 @@ impl fmt::Display for ProxyAddress {
 pub fn proxy(text: &str) -> Result<ProxyAddress, String> {
     let secured = text.strip_prefix("rediss://");
     let address = server(secured.or_else(|| text.strip_prefix("redis://")).unwrap_or(text), 6379)?;
-    Ok(ProxyAddress { address, is_tls: secured.is_some() })
+    Ok(ProxyAddress { address, is_tls: secured.is_some(), database: None })
+}
+
+/// Like [`proxy`], optionally followed by `/N`.
+pub fn target(text: &str) -> Result<ProxyAddress, String> {
+    match text.rsplit_once('/') {
+        Some((address, number)) if !number.is_empty() && !address.ends_with('/') && !has_password(text) => {
+            Ok(ProxyAddress { database: Some(number.parse()?), ..proxy(address)? })
+        }
+        _ => proxy(text),
+    }
 }
 
 fn server(text: &str, usual_port: u16) -> Result<HostPort, String> {
@@ -231,6 +255,17 @@ mod tests {
             let parsed = proxy(text).unwrap();
             assert_eq!((parsed.to_string(), parsed.is_tls), ("db:1".to_owned(), is_tls));
         }
+    }
+
+    #[test]
+    fn the_path_of_a_target_is_its_database() {
+        for (text, number) in
+            [("db:1/4", Some(4)), ("rediss://db:1/15", Some(15)), ("redis://db:1", None), ("db:1/", None)]
+        {
+            let parsed = target(text).unwrap();
+            assert_eq!((parsed.to_string(), parsed.database.map(TargetDatabase::number)), ("db:1".to_owned(), number));
+        }
+        assert!(["db:1/16", "db:1/a", "db:1/1/2", "u:secret@db:1/1"].iter().all(|text| target(text).is_err()));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 //!
 //! The source may be live, with the cluster slightly behind it, so keys that differ are rechecked. A key that keeps changing in the source
 //! is counted as *changing*, not as different. An expired key counts as absent on both sides.
+//!
+//! [`repair`] walks the same way, but rewrites each key that differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +20,7 @@ use super::job::ImportJob;
 use super::meter::ImportPhase;
 use super::redis::scan::{DumpReader, LIST_LIBRARIES, library_sources, scan_page};
 use super::source::{KeySink, KeySource, Reread, SourceKey};
+use super::writer::ClusterWriter;
 use crate::keyspace::rdb::ValueContents;
 use crate::keyspace::rdb::file::translate;
 use crate::net::lock;
@@ -25,7 +28,6 @@ use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::errors;
 use crate::protocol::script::library_name;
 use crate::tools::workspace::SpillingSet;
-use crate::topology::DATABASE_NUMBERS;
 
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 8 << 20;
@@ -50,6 +52,9 @@ pub struct ImportComparison {
     types: BTreeMap<&'static str, [u64; 2]>,
     pub different: u64,
     changing: u64,
+    /// The keys that a pass has rewritten or deleted.
+    #[serde(skip)]
+    pub repaired: u64,
     #[serde(skip_serializing_if = "is_zero")]
     pub different_libraries: u64,
     /// Why the libraries were not compared, if a server has refused to list them.
@@ -87,8 +92,10 @@ struct Suspect {
 #[error("enough keys were compared")]
 struct Enough;
 
-struct Comparer<'a> {
+struct Comparer<'a, 'w> {
     job: &'a ImportJob,
+    /// Set if it repairs what differs.
+    writer: Option<&'w mut ClusterWriter<'a>>,
     connection: Option<RespConnection>,
     keys_max: Option<u64>,
     /// Hashes of the source's keys.
@@ -108,33 +115,10 @@ struct Comparer<'a> {
 
 /// Compares all keys, or the first `keys_max`.
 pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -> Result<ImportComparison> {
-    job.meter.enter(0, ImportPhase::Comparing);
-    let (databases, batch, suspects, found) = Default::default();
-    let seen = SpillingSet::new(&job.work_options()?);
-    let mut comparer = Comparer {
-        job,
-        connection: None,
-        keys_max,
-        seen,
-        databases,
-        batch,
-        batch_bytes: 0,
-        suspects,
-        libraries: Vec::new(),
-        excused: 0,
-        found,
-    };
-    match source.read(None, &mut comparer) {
-        Ok(()) => comparer.found.is_whole = true,
-        Err(error) if error.is::<Enough>() => {}
-        Err(error) => return Err(error),
-    }
-    comparer.compare_batch()?;
-    if comparer.found.is_whole && !job.args.merge {
-        comparer.find_others()?;
-    }
-    let has_libraries = matches!(job.args.source, Some(SourceAddress::Redis { .. } | SourceAddress::Path(_)));
-    if comparer.found.is_whole && has_libraries && job.wants_libraries() && !job.args.switch {
+    let mut comparer = Comparer::new(job, None, keys_max)?;
+    comparer.walk(source)?;
+    let has_libraries = matches!(job.args.sources.first(), Some(SourceAddress::Redis { .. } | SourceAddress::Path(_)));
+    if comparer.found.is_whole && has_libraries && job.takes_everything() && !job.args.switch {
         comparer.compare_libraries()?;
     }
     for look in 1..=RECHECKS {
@@ -144,6 +128,26 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
         }
     }
     Ok(comparer.found)
+}
+
+/// Compares all keys and libraries, and makes each that differs what the source has delivered.
+pub fn repair<'a>(
+    job: &'a ImportJob,
+    source: &mut dyn KeySource,
+    writer: &mut ClusterWriter<'a>,
+) -> Result<ImportComparison> {
+    writer.drain()?;
+    job.meter.passed_keys.store(0, Relaxed);
+    let mut comparer = Comparer::new(job, Some(writer), None)?;
+    comparer.walk(source)?;
+    let Comparer { libraries, found, .. } = comparer;
+    writer.drain()?;
+    match &found.libraries_unknown {
+        Some(reason) => job.leave_out(0, None, reason)?,
+        None if job.takes_everything() => job.libraries.replace_all(job, &libraries)?,
+        None => {}
+    }
+    Ok(found)
 }
 
 /// Fails if one of the source's first values cannot be decoded, although the import has not left it out.
@@ -162,7 +166,7 @@ struct ReadabilityCheck<'a> {
 impl KeySink for ReadabilityCheck<'_> {
     fn key(&mut self, key: SourceKey) -> Result<()> {
         if let Err(reason) = contents_of(&key)
-            && key.database < u32::from(DATABASE_NUMBERS)
+            && self.job.map.target(key.database).is_some()
             && !lock(&self.job.account).explains(key.database, &key.name)
         {
             let name = key_text(key.database, &key.name.escape_ascii().to_string());
@@ -183,7 +187,37 @@ impl KeySink for ReadabilityCheck<'_> {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
-impl Comparer<'_> {
+impl<'a, 'w> Comparer<'a, 'w> {
+    fn new(job: &'a ImportJob, writer: Option<&'w mut ClusterWriter<'a>>, keys_max: Option<u64>) -> Result<Self> {
+        job.meter.enter(0, ImportPhase::Comparing);
+        let (databases, batch, suspects, libraries, found) = Default::default();
+        let (seen, connection) = (SpillingSet::new(&job.work_options()?), None);
+        Ok(Self {
+            job,
+            writer,
+            connection,
+            keys_max,
+            seen,
+            databases,
+            batch,
+            batch_bytes: 0,
+            suspects,
+            libraries,
+            excused: 0,
+            found,
+        })
+    }
+
+    fn walk(&mut self, source: &mut dyn KeySource) -> Result<()> {
+        match source.read(None, self) {
+            Ok(()) => self.found.is_whole = true,
+            Err(error) if error.is::<Enough>() => {}
+            Err(error) => return Err(error),
+        }
+        self.compare_batch()?;
+        if self.found.is_whole && !self.job.args.merge { self.find_others() } else { Ok(()) }
+    }
+
     /// The cluster's keys. A queue counts as absent.
     fn ours(&mut self, database: u32, names: &[Vec<u8>]) -> Result<Vec<Option<SourceKey>>> {
         Ok(self.ours_and_queues(database, names)?.0)
@@ -191,9 +225,11 @@ impl Comparer<'_> {
 
     fn ours_and_queues(&mut self, database: u32, names: &[Vec<u8>]) -> Result<(Vec<Option<SourceKey>>, u64)> {
         let reader = DumpReader { knows_dates: true, clock: &self.job.clock };
-        let has_flags = matches!(self.job.args.source, Some(SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_)));
+        let has_flags =
+            matches!(self.job.args.sources.first(), Some(SourceAddress::Memcached(_) | SourceAddress::GoBeansDb(_)));
+        let target = self.job.map.target(database).expect("only databases with a target are compared");
         self.job.persist(&self.job.target, &mut self.connection, |connection| {
-            connection.select(database)?;
+            connection.select(target.number())?;
             names.iter().for_each(|name| reader.push(connection, name));
             let (mut keys, mut queues) = (Vec::new(), 0);
             for name in names {
@@ -225,17 +261,18 @@ impl Comparer<'_> {
         let names: Vec<Vec<u8>> = batch.iter().map(|key| key.name.clone()).collect();
         for (ours, theirs) in self.ours(database, &names)?.into_iter().zip(batch) {
             let (ours, summary) = (ours.as_ref().map(summarize), Some(summarize(&theirs)));
-            self.judge(Suspect { database, name: theirs.name, theirs: summary }, ours);
+            self.judge(Suspect { database, name: theirs.name.clone(), theirs: summary }, Some(&theirs), ours)?;
         }
-        self.job.meter.keys.fetch_add(names.len() as u64, Relaxed);
+        let meter = &self.job.meter;
+        if self.writer.is_some() { &meter.passed_keys } else { &meter.keys }.fetch_add(names.len() as u64, Relaxed);
         Ok(())
     }
 
     /// Looks for keys that only the cluster has, in the databases that the source has keys in.
     fn find_others(&mut self) -> Result<()> {
         let job = self.job;
-        for database in job.databases() {
-            if !self.databases.contains(&database) && !job.claimed().contains(&database) {
+        for (database, target) in job.map.pairs() {
+            if !self.databases.contains(&database) && !job.claimed().contains(&(database, target)) {
                 continue;
             }
             let mut cursor = Some("0".to_owned());
@@ -243,7 +280,7 @@ impl Comparer<'_> {
                 job.check()?;
                 let listed;
                 (cursor, listed) =
-                    job.persist(&job.target, &mut self.connection, |it| scan_page(it, database, &from))?;
+                    job.persist(&job.target, &mut self.connection, |it| scan_page(it, target.number(), &from))?;
                 let mut names = Vec::new();
                 for name in listed {
                     if job.wants(database, &name) && !self.seen.contains(hash_of(database, &name))? {
@@ -254,7 +291,7 @@ impl Comparer<'_> {
                 self.found.queues_left_out += queues;
                 for key in keys.into_iter().flatten() {
                     let ours = summarize(&key);
-                    self.judge(Suspect { database, name: key.name, theirs: None }, Some(ours));
+                    self.judge(Suspect { database, name: key.name, theirs: None }, None, Some(ours))?;
                 }
             }
         }
@@ -262,7 +299,7 @@ impl Comparer<'_> {
     }
 
     fn compare_libraries(&mut self) -> Result<()> {
-        let ours = match library_sources(self.job.ask(0, &LIST_LIBRARIES)) {
+        let ours = match library_sources(self.job.ask_anywhere(&LIST_LIBRARIES)) {
             _ if self.found.libraries_unknown.is_some() => return Ok(()),
             Err(error) if is_refusal(&error) => {
                 return self.libraries_unknown(&format!("the cluster's libraries: {error:#}"));
@@ -281,7 +318,8 @@ impl Comparer<'_> {
             let difference = match sides {
                 [Some(theirs), Some(ours)] if theirs != ours => "has other code",
                 [Some(_), None] => "is missing",
-                [None, _] if !self.job.args.merge => "is not in the source",
+                // A cluster that is shared has the libraries of other applications too.
+                [None, _] if !self.job.args.merge && !self.job.args.names_targets() => "is not in the source",
                 _ => continue,
             };
             self.found.different_libraries += 1;
@@ -292,16 +330,25 @@ impl Comparer<'_> {
         Ok(())
     }
 
-    fn judge(&mut self, key: Suspect, ours: Option<Summary>) {
+    /// `delivered` is the source's key, which `key` summarizes.
+    fn judge(&mut self, key: Suspect, delivered: Option<&SourceKey>, ours: Option<Summary>) -> Result<()> {
         if ours.is_none() && lock(&self.job.account).explains(key.database, &key.name) {
-            return;
+            return Ok(());
         }
         let evicted = lock(&self.job.account).evicted();
         match difference(key.theirs, ours, self.job.clock.wall().get()) {
+            Some(_) if let Some(writer) = &mut self.writer => {
+                self.found.repaired += 1;
+                match delivered {
+                    Some(delivered) => writer.key(delivered)?,
+                    None => writer.delete(key.database, &key.name)?,
+                }
+            }
             Some(_) if ours.is_none() && self.excused < evicted => self.excused += 1,
             Some(_) if self.suspects.len() < SUSPECTS_MAX => self.suspects.push(key),
             difference => self.count(&key, ours, difference),
         }
+        Ok(())
     }
 
     fn reread(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
@@ -341,14 +388,17 @@ impl Comparer<'_> {
     }
 }
 
-impl KeySink for Comparer<'_> {
+impl KeySink for Comparer<'_, '_> {
     fn key(&mut self, key: SourceKey) -> Result<()> {
         self.job.check()?;
         if !self.job.wants(key.database, &key.name) {
             return Ok(());
         }
-        if !self.job.databases().any(|database| database == key.database) {
-            return self.left_out(key.database, Some(&key.name), super::writer::NO_SUCH_DATABASE);
+        let Some(target) = self.job.map.target(key.database) else {
+            return self.job.leave_out_unmapped(key.database, Some(&key.name));
+        };
+        if self.writer.is_some() {
+            self.job.claim(target)?;
         }
         if self.keys_max == Some(0) {
             bail!(Enough);
@@ -442,6 +492,6 @@ fn difference(theirs: Option<Summary>, ours: Option<Summary>, now_ms: u64) -> Op
     }
 }
 
-fn hash_of(database: u32, name: &[u8]) -> u64 {
+pub fn hash_of(database: u32, name: &[u8]) -> u64 {
     xxh3_64_with_seed(name, u64::from(database))
 }

@@ -14,7 +14,6 @@ use super::shrink;
 use super::source::{KeySink, KeySource, SourceKey};
 use super::writer::ClusterWriter;
 use crate::net::Moment;
-use crate::protocol::command::CommandId;
 
 const CHECKPOINT_FILE: &str = "copy.json";
 /// Holds the source's identity, and is kept after the import completes.
@@ -120,18 +119,4 @@ impl KeySink for Copier<'_> {
     fn mark(&mut self, mark: &str) {
         self.checkpoint.mark = Some(mark.to_owned());
     }
-}
-
-/// The destination database of `MOVE` or `COPY`, if the command names a valid one.
-pub fn other_database(command: CommandId, words: &[&[u8]]) -> Option<u32> {
-    let number = match command {
-        CommandId::Move => words.get(2)?,
-        CommandId::Copy => &words.get(3..)?.windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"DB"))?[1],
-        _ => return None,
-    };
-    std::str::from_utf8(number)
-        .ok()?
-        .parse()
-        .ok()
-        .filter(|number| *number < u32::from(crate::topology::DATABASE_NUMBERS))
 }

@@ -1,5 +1,5 @@
 //! Notices keys that the cluster evicts during an import. The cluster reports only their number, for all databases together, so every
-//! eviction counts as a key that was left out.
+//! eviction counts as a key that was left out, unless no target can lose keys.
 
 use std::sync::{Mutex, Once};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use super::connection::is_refusal;
 use super::job::ImportJob;
 use crate::net::lock;
 use crate::net::resp_client::server_info::ServerInfo;
+use crate::topology::TargetDatabase;
 
 /// The file in the import's directory.
 pub const EVICTIONS_FILE: &str = "evictions.json";
@@ -41,9 +42,8 @@ impl EvictionWatch {
     /// Adds new evictions to the import's account. Returns whether more are imminent.
     pub fn poll(&self, job: &ImportJob) -> Result<bool> {
         static WARNING: Once = Once::new();
-        let has_written = job.args.merge || !job.claimed().is_empty();
         let mut count = lock(&self.0);
-        let info = match job.ask(0, &["INFO", "stats", "memory"]) {
+        let info = match job.ask_anywhere(&["INFO", "stats", "memory"]) {
             Err(error) if is_refusal(&error) => {
                 WARNING.call_once(|| tracing::warn!("evicted keys would go unnoticed: {error:#}"));
                 return Ok(false);
@@ -55,7 +55,9 @@ impl EvictionWatch {
             if info.number("data_limit") > 0 { ("data_size", "data_limit") } else { ("used_memory", "maxmemory") };
         let [counter, used, limit] = ["evicted_keys", used, limit].map(|name| info.number(name));
         let before = *count;
-        count.observe(counter, has_written);
+        let is_evicting = limit > 0 && used > limit;
+        let is_at_risk = (is_evicting || before.counter < Some(counter)) && has_written_to_a_cache(job)?;
+        count.observe(counter, is_at_risk);
         if *count != before {
             if job.has_state() {
                 job.state().save(EVICTIONS_FILE, &*count)?;
@@ -65,7 +67,7 @@ impl EvictionWatch {
         if before.total == 0 && count.total > 0 {
             tracing::warn!("the cluster is at its memory limit and evicts keys, so the import will be incomplete");
         }
-        Ok(limit > 0 && used > limit && info.text("maxmemory_policy") != "noeviction")
+        Ok(is_evicting && is_at_risk)
     }
 
     /// Like `poll`, but includes the evictions that the last writes cause.
@@ -78,9 +80,23 @@ impl EvictionWatch {
     }
 }
 
+/// Whether the cluster's policy evicts keys from a database.
+pub fn may_lose_keys(job: &ImportJob, database: TargetDatabase) -> Result<bool> {
+    Ok(ServerInfo::of(job.ask(database, &["INFO", "memory"])?)?.text("maxmemory_policy") != "noeviction")
+}
+
+fn has_written_to_a_cache(job: &ImportJob) -> Result<bool> {
+    for (_, target) in if job.args.merge { job.map.pairs().collect() } else { job.claimed() } {
+        if may_lose_keys(job, target).or_else(|error| if is_refusal(&error) { Ok(false) } else { Err(error) })? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl EvictionCount {
-    fn observe(&mut self, counter: u64, has_written: bool) {
-        let before = self.counter.replace(counter).filter(|_| has_written);
+    fn observe(&mut self, counter: u64, is_at_risk: bool) {
+        let before = self.counter.replace(counter).filter(|_| is_at_risk);
         self.total += before.map_or(0, |before| counter.saturating_sub(before));
     }
 }

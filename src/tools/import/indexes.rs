@@ -11,6 +11,7 @@ use super::job::ImportJob;
 use super::redis::server::RedisMaster;
 use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
 use crate::protocol::search::{Definition, errors};
+use crate::topology::TargetDatabase;
 
 pub const UNREPORTED: &str = "FT.INFO shows neither aliases nor SKIPINITIALSCAN: add any aliases with FT.ALIASADD";
 
@@ -144,7 +145,7 @@ impl ServerIndex {
         if self.has_synonyms {
             return Ok(Some("it has synonyms".to_owned()));
         }
-        let refusal = match job.ask(0, &self.command()) {
+        let refusal = match job.ask(TargetDatabase::FIRST, &self.command()) {
             Err(error) if is_refusal(&error) => error.downcast::<ErrorReply>()?.0,
             created => return created.map(|_| None),
         };
@@ -175,7 +176,9 @@ pub fn copy_indexes(job: &ImportJob, master: &RedisMaster) -> Result<()> {
         indexes => indexes?,
     };
     for index in &indexes {
-        let reason = if job.wants_libraries() {
+        let reason = if job.map.target(0) != Some(TargetDatabase::FIRST) {
+            Some("only database 0 of the cluster can have indexes".to_owned())
+        } else if job.takes_everything() {
             index.create(job)?
         } else {
             Some("--match and --db copy no indexes; `pontoon indexes` prints them".to_owned())

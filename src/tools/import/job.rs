@@ -1,9 +1,12 @@
 //! The state that all threads of one import share: flags, target cluster, claimed databases, progress meter, and the list of left-out
 //! items.
 //!
-//! A database is *claimed* before the first write to it: it must be empty, and its expiry is held (suspended) until the import ends
+//! Databases go by their numbers in the source, until a request for the cluster translates them to a [`TargetDatabase`].
+//!
+//! A target is *claimed* before the first write to it: it must be empty, and its expiry is held (suspended) until the import ends
 //! (docs/guides/import.md). So everything in it belongs to the import, which may empty it and start over. `--merge` claims nothing.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Mutex;
@@ -19,19 +22,20 @@ use super::args::ImportArgs;
 use super::backoff::RetryBackoff;
 use super::connection::{endpoint, is_refusal};
 use super::evictions::{EVICTIONS_FILE, EvictionWatch};
+use super::libraries::{LIBRARIES_FILE, OwnLibraries};
 use super::meter::ImportMeter;
-use super::redis::switch;
+use super::redis::{PASSES_FILE, switch};
 use super::state::StateDirectory;
 use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
 use crate::net::{Clock, Entropy, Moment, lock};
 use crate::protocol::glob;
 use crate::tools::workspace::WorkOptions;
-use crate::topology::DATABASE_NUMBERS;
+use crate::topology::{DatabaseMap, TargetDatabase};
 
 const RECORD_FILE: &str = "import.json";
 /// The name prefixes of an import's other files.
-const FILES: [&str; 5] = [ACCOUNT_FILE, "copy.", "source-", KEPT_FILE, EVICTIONS_FILE];
+const FILES: [&str; 7] = [ACCOUNT_FILE, "copy.", "source-", KEPT_FILE, EVICTIONS_FILE, LIBRARIES_FILE, PASSES_FILE];
 /// The keys that a merge has not copied, because the cluster had them.
 pub const KEPT_FILE: &str = "kept.jsonl";
 const KEPT_REASON: &str = "the cluster already had the key";
@@ -51,12 +55,14 @@ pub struct StopRequested;
 pub struct ImportJob {
     pub args: ImportArgs,
     pub target: Endpoint,
+    pub map: DatabaseMap,
     pub clock: Clock,
     pub meter: ImportMeter,
     pub account: Mutex<LeftOutAccount>,
     /// The list in [`KEPT_FILE`].
     pub kept: Mutex<LeftOutAccount>,
     pub evictions: EvictionWatch,
+    pub libraries: OwnLibraries,
     /// `None` for a run that writes nothing.
     state: Option<StateDirectory>,
     record: Mutex<JobRecord>,
@@ -89,7 +95,7 @@ struct JobRecord {
     what: String,
     /// The nonzero ID by which the cluster knows this directory's imports.
     number: u32,
-    claimed: BTreeSet<u32>,
+    claimed: BTreeSet<TargetDatabase>,
     /// All data has been written, and the holds are released or about to be.
     is_complete: bool,
     /// Whether it ended with `--switch`.
@@ -98,7 +104,7 @@ struct JobRecord {
 
 impl ImportJob {
     pub fn new(args: ImportArgs, writes: bool) -> Result<Self> {
-        let logins = &args.logins.proxy;
+        let (map, logins) = (args.database_map()?, &args.logins.proxy);
         let (password, tls) = (logins.to_password_file.as_deref(), logins.to_tls.as_deref());
         let target = endpoint(args.to.to_string(), logins.to_user.as_deref(), password, tls, args.to.is_tls)?;
         let ping = || target.connect()?.ask(&["PING"]).with_context(|| format!("{} does not serve", args.to));
@@ -107,12 +113,14 @@ impl ImportJob {
         Ok(Self {
             args,
             target,
+            map,
             paid_at: Mutex::new(clock.now()),
             clock,
             meter: ImportMeter::default(),
             account: Mutex::default(),
             kept: Mutex::default(),
             evictions: EvictionWatch::default(),
+            libraries: OwnLibraries::default(),
             state,
             record: Mutex::default(),
             claimed: AtomicU32::new(0),
@@ -145,7 +153,7 @@ impl ImportJob {
 
     /// A cluster that refuses to tell may have it.
     fn target_has_disk(&self) -> Result<bool> {
-        match self.ask(0, &["INFO", "memory"]) {
+        match self.ask_anywhere(&["INFO", "memory"]) {
             Err(error) if is_refusal(&error) => Ok(true),
             reply => Ok(ServerInfo::of(reply?)?.number("data_limit") > 0),
         }
@@ -187,7 +195,7 @@ impl ImportJob {
         }
         *lock(&self.account) = LeftOutAccount::open(state.path.join(ACCOUNT_FILE));
         *lock(&self.kept) = LeftOutAccount::open(state.path.join(KEPT_FILE));
-        self.claimed.store(record.claimed.iter().map(|database| 1 << database).sum(), Relaxed);
+        self.claimed.store(record.claimed.iter().map(|database| 1 << database.number()).sum(), Relaxed);
         self.is_resumed.store(!record.claimed.is_empty(), Relaxed);
         let stage = match (record.is_complete, is_held) {
             (false, _) => ImportStage::Open,
@@ -195,17 +203,37 @@ impl ImportJob {
             (true, false) => ImportStage::Ended,
         };
         *lock(&self.record) = record;
+        self.libraries.resume(self)?;
         Ok(stage)
     }
 
     /// The ID of the import that holds a database, or zero if none does.
-    fn holder(&self, database: u32) -> Result<u32> {
+    fn holder(&self, database: TargetDatabase) -> Result<u32> {
         let holder = self.persist(&self.target, &mut None, |connection| {
-            connection.select(database)?;
+            connection.select(database.number())?;
             connection.ask(&["CLIENT", "READS", "STRONG"])?;
             connection.ask(&["IMPORT.HOLDER"])?.into_integer()
         })?;
         Ok(u32::try_from(holder)?)
+    }
+
+    /// For `--release`. Without a target, it ends one import, but never several.
+    pub fn release(&self) -> Result<()> {
+        let targets = Vec::from_iter(self.map.pairs().map(|(_, target)| target));
+        if !self.args.names_targets() {
+            let mut held = Vec::new();
+            for &target in &targets {
+                held.extend(Some((self.holder(target)?, target)).filter(|(holder, _)| *holder != 0));
+            }
+            ensure!(
+                held.iter().all(|(holder, _)| *holder == held[0].0),
+                "several imports hold databases ({}): name the one to release, as in --to {}/{}",
+                crate::protocol::prose::joined(held.iter().map(|(_, target)| target)),
+                self.args.to,
+                held[0].1
+            );
+        }
+        targets.into_iter().try_for_each(|target| self.ask(target, &["IMPORT.RELEASE"]).map(drop))
     }
 
     /// Fails if a hold has been released. Clients may be using such a database, and a flush would remove their keys.
@@ -250,8 +278,8 @@ impl ImportJob {
     }
 
     /// Claims a database before writing to it, unless it is already claimed.
-    pub fn claim(&self, database: u32) -> Result<()> {
-        if self.args.merge || self.claimed.load(Relaxed) & 1 << database != 0 {
+    pub fn claim(&self, database: TargetDatabase) -> Result<()> {
+        if self.args.merge || self.claimed.load(Relaxed) & 1 << database.number() != 0 {
             return Ok(());
         }
         let mut record = lock(&self.record);
@@ -267,7 +295,7 @@ impl ImportJob {
         );
         ensure!(
             keys == 0,
-            "database {database} of {} has {keys} keys: an import needs an empty one, and --merge adds to one that is in use",
+            "database {database} of {0} has {keys} keys: an import needs an empty one. --to {0}/N names another, and --merge adds to one that is in use",
             self.args.to
         );
         self.ask(database, &["IMPORT.HOLD", &record.number.to_string()]).map_err(|error| {
@@ -282,12 +310,14 @@ impl ImportJob {
         })?;
         record.claimed.insert(database);
         self.state().save(RECORD_FILE, &*record)?;
-        self.claimed.fetch_or(1 << database, Relaxed);
+        self.claimed.fetch_or(1 << database.number(), Relaxed);
         Ok(())
     }
 
-    pub fn claimed(&self) -> Vec<u32> {
-        lock(&self.record).claimed.iter().copied().collect()
+    /// The claimed targets, each after its source.
+    pub fn claimed(&self) -> Vec<(u32, TargetDatabase)> {
+        let record = lock(&self.record);
+        self.map.pairs().filter(|(_, target)| record.claimed.contains(target)).collect()
     }
 
     /// Marks the import as complete and releases its holds. After this, nothing is written again and keys expire.
@@ -309,13 +339,22 @@ impl ImportJob {
         self.state().remove(&FILES[1..3])
     }
 
-    /// The databases that the flags select.
-    pub fn databases(&self) -> impl Iterator<Item = u32> {
-        (0..u32::from(DATABASE_NUMBERS)).filter(|database| self.wants_database(*database))
+    /// Whether the flags select a database. One that has no target although they do is left out.
+    pub fn wants_database(&self, database: u32) -> bool {
+        self.args.db.is_empty() || self.map.target(database).is_some()
     }
 
-    pub fn wants_database(&self, database: u32) -> bool {
-        self.args.db.is_none_or(|wanted| wanted == database)
+    /// Records a key of a selected database that has no target.
+    pub fn leave_out_unmapped(&self, database: u32, name: Option<&[u8]>) -> Result<()> {
+        let reason = match self.args.to.database {
+            Some(_) => "--to maps only database 0, and --db SOURCE=TARGET maps or skips the others",
+            None => "there are only the databases 0 to 15",
+        };
+        self.leave_out(database, name, reason)
+    }
+
+    pub const fn has_several_sources(&self) -> bool {
+        self.args.sources.len() > 1
     }
 
     pub fn wants(&self, database: u32, name: &[u8]) -> bool {
@@ -323,9 +362,9 @@ impl ImportJob {
         self.wants_database(database) && pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), name))
     }
 
-    /// Function libraries belong to no database and have no keys, so only an unfiltered import includes them.
-    pub const fn wants_libraries(&self) -> bool {
-        self.args.db.is_none() && self.args.pattern.is_none()
+    /// Whether no flag filters the keys. Function libraries belong to no database and have no keys, so only such an import includes them.
+    pub const fn takes_everything(&self) -> bool {
+        self.args.db.is_empty() && self.args.pattern.is_none()
     }
 
     pub fn leave_out(&self, database: u32, name: Option<&[u8]>, reason: &str) -> Result<()> {
@@ -363,11 +402,16 @@ impl ImportJob {
     }
 
     /// Sends an idempotent command to the cluster, retrying until it responds.
-    pub fn ask(&self, database: u32, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
+    pub fn ask(&self, database: TargetDatabase, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
         self.persist(&self.target, &mut None, |connection| {
-            connection.select(database)?;
+            connection.select(database.number())?;
             connection.ask(words)
         })
+    }
+
+    /// The same for a command that concerns no database. It still runs in a target, because the user may be confined to those.
+    pub fn ask_anywhere(&self, words: &[impl AsRef<[u8]>]) -> Result<RespValue> {
+        self.ask(self.map.pairs().next().map_or(TargetDatabase::FIRST, |(_, target)| target), words)
     }
 
     /// Retries an operation until it succeeds or fails permanently, with a new connection for each retry.
@@ -375,11 +419,26 @@ impl ImportJob {
         &self,
         server: &Endpoint,
         connection: &mut Option<RespConnection>,
+        attempt: impl FnMut(&mut RespConnection) -> Result<T>,
+    ) -> Result<T> {
+        self.persist_moving(server, || Ok(None), connection, attempt)
+    }
+
+    /// The same for a server that may fail over. `find_successor` is asked before each retry.
+    pub fn persist_moving<T>(
+        &self,
+        server: &Endpoint,
+        find_successor: impl Fn() -> Result<Option<Endpoint>>,
+        connection: &mut Option<RespConnection>,
         mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
     ) -> Result<T> {
-        let (mut has_waited, mut backoff) = (false, RetryBackoff::default());
+        let (mut has_waited, mut backoff, mut server) = (false, RetryBackoff::default(), Cow::Borrowed(server));
         loop {
-            let open = connection.take().map_or_else(|| self.connect(server), Ok);
+            if has_waited && let Some(successor) = find_successor()?.filter(|it| it.address != server.address) {
+                self.meter.set_trouble(&server.address, None);
+                server = Cow::Owned(successor);
+            }
+            let open = connection.take().map_or_else(|| self.connect(&server), Ok);
             let outcome = open.and_then(|mut open| Ok((attempt(&mut open)?, open)));
             if has_waited {
                 self.meter.set_trouble(&server.address, None);

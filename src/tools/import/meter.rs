@@ -56,6 +56,8 @@ pub struct PartProgress {
 pub struct ImportMeter {
     /// Keys that were written or compared.
     pub keys: AtomicU64,
+    /// Keys that the current pass has compared.
+    pub passed_keys: AtomicU64,
     /// Keys that `--merge` found in the cluster.
     pub kept: AtomicU64,
     pub commands: AtomicU64,
@@ -101,6 +103,11 @@ impl ImportMeter {
         self.update(part, |progress| (progress.phase, progress.done, progress.total) = (phase, 0, 0));
     }
 
+    /// Called before another method reads the source.
+    pub fn forget_parts(&self) {
+        lock(&self.parts).clear();
+    }
+
     /// Sets the reason for waiting on a server, or clears it with `None`.
     pub fn set_trouble(&self, server: &str, trouble: Option<String>) {
         match trouble {
@@ -131,6 +138,8 @@ impl ImportMeter {
         let passed_ms = elapsed_ms.saturating_sub(before.elapsed_ms).max(1);
         let per_second = |now: u64, then: u64| now.saturating_sub(then) * 1000 / passed_ms;
         let [keys, commands, bytes] = [&self.keys, &self.commands, &self.bytes].map(|count| count.load(Relaxed));
+        let passed_keys = self.passed_keys.load(Relaxed);
+        let keys = if phase == ImportPhase::Comparing && passed_keys > 0 { passed_keys } else { keys };
         let share = |part: &PartProgress| match part.total {
             _ if part.phase > phase => Some(1.0),
             0 => None,

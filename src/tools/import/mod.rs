@@ -4,10 +4,10 @@
 //! | --- | --- |
 //! | `source` | the source and sink traits |
 //! | `copy`, `compare` | the two sinks, for finite sources |
-//! | `redis/` | a running Redis, read by replication or by `SCAN` |
+//! | `redis/` | a running Redis, read by replication or with `SCAN` |
 //! | `files/` | an RDB or an AOF |
 //! | `memcached`, `gobeansdb` | servers that speak memcached's protocol, with `text_protocol` and `key_list` |
-//! | `indexes` | the search indexes of a server |
+//! | `indexes`, `libraries` | the search indexes and the functions of a source |
 //! | `put_back` | a replayed backup, for `pontoon restore --to` |
 //! | `writer`, `window`, `connection`, `backoff` | pipelined writes to the cluster, with backpressure and retries |
 //! | `job`, `state`, `account`, `evictions`, `meter` | the state that threads share, and the state that persists across runs |
@@ -28,6 +28,7 @@ mod gobeansdb;
 pub mod indexes;
 pub mod job;
 mod key_list;
+mod libraries;
 mod memcached;
 pub mod meter;
 pub mod put_back;
@@ -46,7 +47,6 @@ use advice::Side;
 use args::SourceAddress;
 use compare::ImportComparison;
 use job::{ImportJob, ImportStage};
-use redis::ReplicaRefused;
 use redis::scan::RedisScan;
 use redis::server::RedisMaster;
 use source::KeySource;
@@ -68,51 +68,44 @@ pub fn work(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
 
 fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     let args = &job.args;
-    let Some(address) = &args.source else {
-        job.databases().try_for_each(|database| job.ask(database, &["IMPORT.RELEASE"]).map(drop))?;
+    let Some(address) = args.sources.first() else {
+        job.release()?;
         redis::undo_abandoned_switch(job)?;
         return Ok((Ending::Released, None));
     };
-    let masters = match address {
-        SourceAddress::Redis { address, is_tls } => {
-            RedisMaster::discover(&job.source_endpoint(address.to_string(), *is_tls)?)?
-        }
-        _ if args.switch => bail!("--switch is for a running Redis"),
-        _ => Vec::new(),
-    };
+    let masters = find_masters(job)?;
     let mut source = open(job, address, &masters)?;
     if let Some(keys_max) = args.compare.filter(|_| !args.switch) {
         return Ok((Ending::Compared, Some(compare::run(job, source.as_mut(), keys_max)?)));
     }
     let chosen = [
         args.keys.as_ref().map(|path| format!(" --keys {}", path.display())),
-        args.db.map(|database| format!(" --db {database}")),
+        args.to.database.filter(|_| args.db.is_empty()).map(|database| format!(" --to /{database}")),
+        (!args.db.is_empty()).then(|| job.map.flags()),
         args.pattern.as_ref().map(|pattern| format!(" --match {pattern:?}")),
         args.merge.then(|| " --merge".to_owned()),
         args.scan.then(|| " --scan".to_owned()),
     ];
-    if redis::has_history(job, &masters)? {
+    if !job.has_several_sources() && redis::has_history(job, &masters)? {
         job.rename_source(&address.to_string())?;
     }
     let mut comparison = None;
-    let stage = job.begin(format!("{address}{}", chosen.into_iter().flatten().collect::<String>()))?;
+    let addresses = Vec::from_iter(args.sources.iter().map(ToString::to_string)).join(" ");
+    let stage = job.begin(format!("{addresses}{}", chosen.into_iter().flatten().collect::<String>()))?;
     if matches!(address, SourceAddress::Redis { .. } | SourceAddress::Path(_)) {
         advice::warn_of_cluster_mode(job, &masters);
+        advice::warn_of_eviction(job, &masters);
     }
     job.evictions.load(job)?;
     if stage == ImportStage::Open {
         job.evictions.poll(job)?;
+        if !job.was_resumed() {
+            redis::check_names(job, &masters)?;
+        }
         if masters.is_empty() || args.merge || args.scan {
             copy_all(job, source.as_mut(), &masters)?;
         } else {
-            match redis::follow(job, &masters) {
-                Err(error) if error.is::<ReplicaRefused>() => {
-                    bail!(
-                        "{error}. Stop the writes to it, and copy it once with --scan, which misses concurrent writes"
-                    )
-                }
-                followed => comparison = Some(followed?),
-            }
+            comparison = Some(redis::follow(job, &masters)?);
         }
         job.evictions.settle(job)?;
     }
@@ -120,7 +113,7 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     // A server may have accepted writes since the import completed, unless it is still fenced.
     let is_current = match stage {
         ImportStage::Open => true,
-        _ if args.switch => redis::are_fenced(&masters)?,
+        _ if args.switch && !redis::follows_by_passes(job) => redis::are_fenced(&masters)?,
         ImportStage::Ending => true,
         ImportStage::Ended => masters.is_empty() && copy::is_unchanged(job, source.as_ref())?,
     };
@@ -130,6 +123,29 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
          import it again, or add to them with --merge"
     );
     Ok((if args.switch { Ending::Switched } else { Ending::Imported }, comparison))
+}
+
+/// The servers that the sources name. Empty unless those are Redis servers.
+fn find_masters(job: &ImportJob) -> Result<Vec<RedisMaster>> {
+    let (mut masters, mut schemes) = (Vec::new(), Vec::new());
+    for source in &job.args.sources {
+        match source {
+            SourceAddress::Redis { address, is_tls } => {
+                ensure!(!schemes.contains(&!is_tls), "either all sources have TLS or none: use one scheme for them");
+                schemes.push(*is_tls);
+                masters.extend(RedisMaster::discover(&job.source_endpoint(address.to_string(), *is_tls)?)?);
+            }
+            _ if job.has_several_sources() => {
+                bail!("only Redis servers can be imported together: import {source} with --merge")
+            }
+            _ if job.args.switch => bail!("--switch is for a running Redis"),
+            _ => {}
+        }
+    }
+    if job.has_several_sources() {
+        redis::check_members(&masters)?;
+    }
+    Ok(masters)
 }
 
 fn copy_all(job: &ImportJob, source: &mut dyn KeySource, masters: &[RedisMaster]) -> Result<()> {

@@ -19,7 +19,7 @@ impl<'a> ShrinkCheck<'a> {
     pub fn new(job: &'a ImportJob, share: Option<impl Fn(&[u8]) -> bool>) -> Result<Self> {
         let mut copied = 0;
         if share.is_none() && job.args.pattern.is_none() {
-            for database in job.claimed() {
+            for (_, database) in job.claimed() {
                 copied += job.ask(database, &["DBSIZE"])?.into_integer()?.unsigned_abs();
             }
         } else {
@@ -33,6 +33,15 @@ impl<'a> ShrinkCheck<'a> {
 
     pub fn offer(&mut self, database: u32, name: &[u8]) {
         self.offered += u64::from(self.job.wants(database, name));
+    }
+
+    pub const fn offer_count(&mut self, keys: u64) {
+        self.offered += keys;
+    }
+
+    /// Takes this many of the cluster's keys to be those of other servers, if their names do not tell.
+    pub const fn leave_to_others(&mut self, keys: u64) {
+        self.copied = self.copied.saturating_sub(keys);
     }
 
     /// Whether the source has offered at least half as many keys as the cluster has.

@@ -23,10 +23,10 @@ use crate::keyspace::ValueLimits;
 use crate::keyspace::rdb::file::translate;
 use crate::keyspace::rdb::{RdbError, ValueContents};
 use crate::net::Moment;
-use crate::net::resp_client::{ErrorReply, RespConnection, RespValue};
+use crate::net::resp_client::{RespConnection, RespValue};
 use crate::protocol::errors;
 use crate::protocol::resp::request::{request_of, second_argument};
-use crate::topology::{DATABASE_NUMBERS, Slot};
+use crate::topology::{Slot, TargetDatabase};
 
 /// The import fails if the cluster is out of memory for this long. memcached or GoBeansDB may hold far more than will ever fit.
 const FULL_AFTER: Duration = Duration::from_secs(3);
@@ -38,7 +38,6 @@ const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// The prefix of the temporary keys in which large values are built.
 const DRAFT_PREFIX: &str = "pontoon-import:";
-pub const NO_SUCH_DATABASE: &str = "there are only the databases 0 to 15";
 
 /// A pipelined writer with retries.
 pub struct ClusterWriter<'a> {
@@ -164,29 +163,11 @@ impl<'a> ClusterWriter<'a> {
 
     /// Loads a function library, if the import includes libraries.
     pub fn library(&mut self, code: &[u8]) -> Result<()> {
-        let replace = (!self.job.args.merge).then_some(&b"REPLACE"[..]);
-        let words: Vec<&[u8]> = [&b"FUNCTION"[..], b"LOAD"].into_iter().chain(replace).chain([code]).collect();
-        self.function(&words)
-    }
-
-    /// Executes an idempotent `FUNCTION` command, if the import includes libraries.
-    pub fn function(&mut self, words: &[&[u8]]) -> Result<()> {
-        if !self.job.wants_libraries() {
+        if !self.job.takes_everything() {
             return Ok(());
         }
         self.drain()?;
-        let Err(error) = self.job.ask(0, words) else {
-            self.job.meter.libraries.fetch_add(u64::from(words[1].eq_ignore_ascii_case(b"LOAD")), Relaxed);
-            return Ok(());
-        };
-        // A library that is kept or already deleted is fine. A missing engine, or a function that another library has, is not.
-        let is_done =
-            |text: &str| text.contains("Library") && (text.ends_with("exists") || text.ends_with("not found"));
-        match error.downcast_ref::<ErrorReply>() {
-            Some(ErrorReply(text)) if is_done(text) => Ok(()),
-            Some(ErrorReply(text)) => self.job.leave_out(0, None, &format!("a library of functions: {text}")),
-            None => Err(error),
-        }
+        self.job.libraries.load(self.job, code)
     }
 
     /// Removes the keys that the import selects from one database or all of them, but only from those that it has claimed.
@@ -196,8 +177,9 @@ impl<'a> ClusterWriter<'a> {
         }
         self.drain()?;
         self.job.check_holds()?;
-        for database in self.job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
-            self.job.ask(database, &["FLUSHDB"])?;
+        for (_, target) in self.job.claimed().into_iter().filter(|(source, _)| only.is_none_or(|only| only == *source))
+        {
+            self.job.ask(target, &["FLUSHDB"])?;
         }
         Ok(())
     }
@@ -234,20 +216,26 @@ impl<'a> ClusterWriter<'a> {
         Ok(())
     }
 
+    /// Reads the outstanding replies, and retries nothing. Returns whether no write is in flight any more.
+    pub fn try_drain(&mut self) -> bool {
+        self.receive(self.sent.len()).is_ok() && !self.must_settle
+    }
+
     /// The commands that have failed since the last call, in order.
     pub fn take_failed(&mut self) -> Vec<FailedCommand> {
         std::mem::take(&mut self.failed)
     }
 
-    /// Claims a database. If it does not exist, records the key as left out and returns `false`.
+    /// Claims a database's target. If it has none, records the key as left out and returns `false`.
     fn opens(&self, database: u32, name: Option<&[u8]>) -> Result<bool> {
-        let exists = database < u32::from(DATABASE_NUMBERS);
-        if exists {
-            self.job.claim(database)?
-        } else {
-            self.job.leave_out(database, name, NO_SUCH_DATABASE)?
+        match self.job.map.target(database) {
+            Some(target) => self.job.claim(target).map(|()| true),
+            None => self.job.leave_out_unmapped(database, name).map(|()| false),
         }
-        Ok(exists)
+    }
+
+    fn target(&self, database: u32) -> TargetDatabase {
+        self.job.map.target(database).expect("nothing is sent for a database without a target")
     }
 
     /// Reports a key whose value cannot be written, and removes any older value that the import wrote.
@@ -292,7 +280,7 @@ impl<'a> ClusterWriter<'a> {
             }
         };
         self.failed = others;
-        let was_left = self.job.ask(key.database, &[&b"UNLINK"[..], &draft])?.into_integer()? == 1;
+        let was_left = self.job.ask(self.target(key.database), &[&b"UNLINK"[..], &draft])?.into_integer()? == 1;
         match outcome {
             Some(refused) => self.leave_out(key, &refused.error),
             None if was_left && self.job.args.keeps_existing() => self.job.note_kept(key.database, Some(&key.name)),
@@ -314,7 +302,8 @@ impl<'a> ClusterWriter<'a> {
             self.drain()?;
         }
         // Without an expiry hold, the key may have just expired.
-        if self.failed.is_empty() && self.job.ask(key.database, &[b"EXISTS", draft])?.into_integer()? == 1 {
+        if self.failed.is_empty() && self.job.ask(self.target(key.database), &[b"EXISTS", draft])?.into_integer()? == 1
+        {
             let rename: &[u8] = if self.job.args.keeps_existing() { b"RENAMENX" } else { b"RENAME" };
             self.send(Purpose::Piece, key.database, request_of(&[rename, draft, &key.name]))?;
         }
@@ -340,9 +329,10 @@ impl<'a> ClusterWriter<'a> {
         if self.connection.is_none() {
             self.job.persist(&self.job.target, &mut self.connection, |connection| connection.ask(&["PING"]))?;
         }
+        let target = self.target(sent.database);
         let connection = self.connection.as_mut().expect("it was made above");
         let now = self.job.clock.now();
-        if connection.push_select(sent.database) {
+        if connection.push_select(target.number()) {
             self.sent.push_back((Sent { purpose: Purpose::Select, database: sent.database, request: Vec::new() }, now));
         }
         connection.push_encoded(&sent.request);
@@ -405,7 +395,7 @@ impl<'a> ClusterWriter<'a> {
             let now = self.job.clock.now();
             ensure!(
                 now.since(*self.full_since.get_or_insert(now)) < FULL_AFTER,
-                "the memory of the cluster is full, after {} keys of this run. Add memory or shards, then run the \
+                "the memory of the cluster is full, or the database is at its quota, after {} keys of this run. Make room, then run the \
                  same command again",
                 self.job.meter.keys.load(Relaxed)
             );
@@ -418,7 +408,9 @@ impl<'a> ClusterWriter<'a> {
             bail!("{} refuses: {error}", self.job.target.address);
         }
         match sent.purpose {
-            Purpose::Select => bail!("{} has no database {}: {error}", self.job.target.address, sent.database),
+            Purpose::Select => {
+                bail!("{} has no database {}: {error}", self.job.target.address, self.target(sent.database))
+            }
             Purpose::Key | Purpose::ExpiredKey if error.starts_with("BUSYKEY") => {
                 self.job.note_kept(sent.database, second_argument(&sent.request))?;
             }
@@ -460,12 +452,12 @@ pub fn visit_imported(
     mut visit: impl FnMut(u32, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut connection = None;
-    for database in job.claimed().into_iter().filter(|database| only.is_none_or(|only| only == *database)) {
+    for (database, target) in job.claimed().into_iter().filter(|(source, _)| only.is_none_or(|only| only == *source)) {
         let mut cursor = Some("0".to_owned());
         while let Some(from) = cursor {
             job.check()?;
             let names;
-            (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, database, &from))?;
+            (cursor, names) = job.persist(&job.target, &mut connection, |it| scan_page(it, target.number(), &from))?;
             let is_imported = |name: &&Vec<u8>| job.wants(database, name) && !name.starts_with(DRAFT_PREFIX.as_bytes());
             names.iter().filter(is_imported).try_for_each(|name| visit(database, name))?;
         }

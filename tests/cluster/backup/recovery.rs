@@ -131,6 +131,9 @@ fn deleted_keys_are_put_back_and_none_is_overwritten_unasked() {
     assert!(done(&restore(&["--match=k*", "--replace"])).starts_with("restored 200 keys; 10 of them replace"));
     assert_all_keys(&mut client);
     assert_eq!(client.get("k-brief"), Ok("new".to_owned()));
+    assert!(done(&restore(&["--match=k*", "--db", "0=9"])).starts_with("restored 200 keys"));
+    redis::pipe().cmd("FLUSHDB").cmd("SELECT").arg(9).exec(&mut client).unwrap();
+    assert_all_keys(&mut client);
     cluster.end();
 }
 
@@ -160,6 +163,21 @@ fn keys_that_do_not_fit_are_put_back_only_by_force_and_evictions_are_reported() 
     let forced = restore(&["--force"]);
     assert!(forced.status.code() == Some(3) && printed(&forced).contains("evicted"), "{forced:?}");
     assert!(!printed(&forced).contains("empty the databases"), "{forced:?}");
+    cluster.end();
+}
+
+#[test]
+fn keys_beyond_the_quota_of_their_target_are_not_put_back() {
+    let (cluster, mut client) = filled(1, &[&[1]], "[memory]\nquota = { 9 = '512kb' }\n");
+    let backup = cluster.data("backup");
+    write_mebibyte(&mut client, "large");
+    done(&cluster.run(&["backup", backup.to_str().unwrap()]));
+    let to = format!("{}/9", cluster.proxies[0].address);
+    let restore = |pattern| cluster.run(&["restore", backup.to_str().unwrap(), "--to", &to, "--match", pattern]);
+    refused(&restore("large*"), "and its quota is 512");
+    assert!(done(&restore("k*")).starts_with("restored 200 keys"));
+    redis::cmd("SELECT").arg(9).exec(&mut client).unwrap();
+    assert_eq!(redis::cmd("DBSIZE").query(&mut client), Ok(200));
     cluster.end();
 }
 

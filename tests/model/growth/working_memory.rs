@@ -124,6 +124,7 @@ fn an_export_copies_no_large_value() {
         spread: Spread::DEFAULT,
         functions_only: false,
         is_probe: false,
+        databases: None,
     };
     let mut file_bytes = 0;
     let mut count = |piece: &[u8]| {

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::fixture::{Importer, assert_equal, await_answer, command, contents, say};
+use super::fixture::{Importer, assert_equal, await_answer, command, contents, hosted, say, shifted};
 use crate::support::{Cluster, Process, RedisServer, Stop, free_ports, until};
 
 #[derive(Clone, Copy, Debug)]
@@ -23,45 +23,85 @@ enum Victim {
     Link,
 }
 
-#[test]
-fn whoever_is_killed_both_sides_end_equal() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    let first = number("PONTOON_IMPORT_SEED", 1);
-    (first..first + number("PONTOON_IMPORT_RUNS", 1)).for_each(run);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SourceKind {
+    OneServer,
+    SeveralServers,
+    WithoutReplication,
 }
 
-fn run(seed: u64) {
+/// The source's databases 0 to 2 go to the cluster's 1 to 3, beside another application in database 0.
+const MAPPING: &str = "--db 0=1 --db 1=2 --db 2=3";
+
+#[test]
+fn whoever_is_killed_both_sides_end_equal() {
+    run_seeds(SourceKind::OneServer);
+}
+
+#[test]
+fn whoever_is_killed_several_servers_arrive_together() {
+    run_seeds(SourceKind::SeveralServers);
+}
+
+#[test]
+fn whoever_is_killed_a_source_without_replication_arrives() {
+    run_seeds(SourceKind::WithoutReplication);
+}
+
+fn run_seeds(kind: SourceKind) {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    let first = number("PONTOON_IMPORT_SEED", 1);
+    (first..first + number("PONTOON_IMPORT_RUNS", 1)).for_each(|seed| run(kind, seed));
+}
+
+fn start_sources(kind: SourceKind, random: &mut StdRng) -> Vec<RedisServer> {
+    let settings = format!("appendonly yes\nrepl-diskless-sync {}", if random.random() { "yes" } else { "no" });
+    let sources = match kind {
+        SourceKind::OneServer => vec![RedisServer::configured(&settings)],
+        SourceKind::SeveralServers => Vec::from([(); 2].map(|()| RedisServer::configured(&settings))),
+        SourceKind::WithoutReplication => vec![hosted(&format!("{settings}\nnotify-keyspace-events EA"))],
+    };
+    for (prefix, source) in sources.iter().enumerate() {
+        let mut theirs = source.connect();
+        (0..1000).for_each(|number| say(&mut theirs, &format!("SET {prefix}:old{number} {number}")));
+    }
+    sources
+}
+
+fn run(kind: SourceKind, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut victims =
         [Victim::Node, Victim::Proxy, Victim::Importer, Victim::Importer, Victim::RedisServer, Victim::Link];
     victims.shuffle(&mut random);
-    println!("PONTOON_IMPORT_SEED={seed}: {victims:?}");
+    println!("PONTOON_IMPORT_SEED={seed}: {kind:?}, {victims:?}");
     let mut cluster = Cluster::start(3, &[&[1, 2, 3], &[1, 2, 3]], &[]);
-    let diskless = if random.random() { "yes" } else { "no" };
-    let mut source = RedisServer::configured(&format!("appendonly yes\nrepl-diskless-sync {diskless}"));
-    let mut theirs = source.connect();
-    (0..1000).for_each(|number| say(&mut theirs, &format!("SET old{number} {number}")));
+    let mut sources = start_sources(kind, &mut random);
     let (address, config, log) =
         (format!("127.0.0.1:{}", free_ports(1)[0]), cluster.config(), cluster.dir.path().join("to.log"));
     let proxy_args =
         ["proxy", "--config", config.to_str().unwrap(), "--listen", &address, "--deadline-ms", "700", "--workers", "1"];
     let mut proxy = Process::start(&proxy_args, &log).unwrap();
-    let (url, line) = (source.url(), format!("{} --to {address} --settle-ms 1500 --json", source.url()));
+    let urls = Vec::from_iter(sources.iter().map(RedisServer::url));
+    let line = format!("{} --to {address} {MAPPING} --settle-ms 1500 --json", urls.join(" "));
     let (mut importer, mut ours) = (Importer::start(&cluster, &line), cluster.connect());
-    let (stop, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    say(&mut ours, "SET neighbor 1; SELECT 3");
+    let (stop, rounds, is_fenced) = (AtomicBool::new(false), AtomicU64::new(0), kind != SourceKind::WithoutReplication);
     std::thread::scope(|scope| {
         let _stop = Stop(&stop);
-        scope.spawn(|| load(&url, seed, &rounds, &stop));
+        for (prefix, url) in urls.iter().enumerate() {
+            let (rounds, stop) = (&rounds, &stop);
+            scope.spawn(move || load(url, prefix, seed, rounds, stop));
+        }
         for (number, victim) in victims.into_iter().enumerate() {
             // Usually wait for the import to recover, so that the fault hits commands in flight.
             if random.random_ratio(2, 3) {
-                say(&mut source.connect(), &format!("SELECT 2; SET mark {number}"));
-                say(&mut ours, "SELECT 2");
+                say(&mut sources[0].connect(), &format!("SELECT 2; SET mark {number}"));
                 await_answer(&mut ours, "GET mark", &number.to_string(), &importer);
             }
             let enough = rounds.load(Relaxed) + random.random_range(1..20);
             until("some load", || if rounds.load(Relaxed) >= enough { Ok(()) } else { Err(String::new()) });
             assert!(importer.is_running(), "{}", importer.said());
+            let source = &mut sources[random.random_range(0..urls.len())];
             match victim {
                 Victim::Node => {
                     let name = cluster.leader(["a", "b"][random.random_range(0..2)]);
@@ -77,25 +117,38 @@ fn run(seed: u64) {
                     importer = Importer::start(&cluster, &line);
                 }
                 Victim::RedisServer => source.restart(),
-                Victim::Link => say(&mut source.connect(), "CLIENT KILL TYPE slave"),
+                Victim::Link => {
+                    say(
+                        &mut source.connect(),
+                        "CLIENT KILL TYPE slave; CLIENT KILL TYPE pubsub; CLIENT KILL TYPE normal",
+                    );
+                }
             }
         }
         importer.kill();
-        Importer::start(&cluster, &format!("{line} --switch --compare")).ends(0, "\"switched\"");
+        if is_fenced {
+            Importer::start(&cluster, &format!("{line} --switch --compare")).ends(0, "\"switched\"");
+        }
     });
-    // `SORT` counts as a write.
-    say(&mut source.connect(), "CONFIG SET min-slaves-to-write 0");
-    assert_equal(&contents(&mut source.connect(), 0..3), &contents(&mut ours, 0..3));
+    if is_fenced {
+        // `SORT` counts as a write.
+        sources.iter().for_each(|source| say(&mut source.connect(), "CONFIG SET min-slaves-to-write 0"));
+    } else {
+        Importer::start(&cluster, &format!("{line} --switch --writers-stopped")).ends(0, "\"source_accepts_writes\"");
+    }
+    let theirs = sources.iter().flat_map(|source| contents(&mut source.connect(), 0..3)).collect();
+    assert_equal(&shifted(theirs, 1), &contents(&mut ours, 1..4));
+    assert_eq!(Vec::from_iter(contents(&mut ours, 0..1).into_keys()), [(0, "neighbor".to_owned())]);
     cluster.end();
 }
 
-/// Writes until it is told to stop, whether the source is there or not.
-fn load(url: &str, seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
+/// Writes keys with a prefix until it is told to stop, whether the source is there or not.
+fn load(url: &str, prefix: usize, seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
     let (mut random, client, mut connection) = (StdRng::seed_from_u64(!seed), redis::Client::open(url).unwrap(), None);
     while !stop.load(Relaxed) {
         let mut pipe = redis::pipe();
         for _ in 0..10 {
-            for line in write(&mut random).split("; ") {
+            for line in write(&mut random).replace('@', &format!("{prefix}:")).split("; ") {
                 pipe.add_command(command(line));
             }
         }
@@ -109,25 +162,26 @@ fn load(url: &str, seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
     }
 }
 
+/// Commands in which `@` stands for the prefix of a key.
 fn write(random: &mut StdRng) -> String {
     let (a, b, value) = (random.random_range(0..20), random.random_range(0..20), random.random_range(0..1000));
     match random.random_range(0..100) {
-        0..30 => format!("INCR count{a}"),
-        30..45 => format!("RPUSH list{a} {value}"),
-        45..50 => format!("RPOPLPUSH list{a} list{b}"),
-        50..55 => format!("RPUSH {{t}}{a} {value}; RPOPLPUSH {{t}}{a} {{t}}{b}"),
-        55..60 => format!("SADD set{a} {value}; SPOP set{b}; SADD set{a} {b}"),
-        60..62 => format!("SUNIONSTORE union{a} set{a} set{b}"),
-        62..68 => format!("HINCRBY hash{a} f{} 1", b % 3),
-        68..74 => format!("ZINCRBY zset{a} 1 {b}"),
-        74..78 => format!("XADD stream{a} * f {value}"),
-        78..82 => format!("MULTI; APPEND text{a} {b}; INCR count{b}; EXEC"),
-        82..86 => format!("MULTI; SET session{a} 1 PX 200; INCR session{a}; EXPIRE session{a} 100000; EXEC"),
-        86..89 => format!("MSET old{value} {a} old{b} {a}; DEL old{a} text{b}"),
-        89..91 => format!("RENAME old{value} new{a}"),
-        91..93 => format!("MOVE old{value} 1"),
-        93..99 => format!("SELECT 1; INCR count{a}; RPUSH list{a} {b}; RPOPLPUSH list{a} list{b}; SELECT 0"),
+        0..30 => format!("INCR @count{a}"),
+        30..45 => format!("RPUSH @list{a} {value}"),
+        45..50 => format!("RPOPLPUSH @list{a} @list{b}"),
+        50..55 => format!("RPUSH @{{t}}{a} {value}; RPOPLPUSH @{{t}}{a} @{{t}}{b}"),
+        55..60 => format!("SADD @set{a} {value}; SPOP @set{b}; SADD @set{a} {b}"),
+        60..62 => format!("SUNIONSTORE @union{a} @set{a} @set{b}"),
+        62..68 => format!("HINCRBY @hash{a} f{} 1", b % 3),
+        68..74 => format!("ZINCRBY @zset{a} 1 {b}"),
+        74..78 => format!("XADD @stream{a} * f {value}"),
+        78..82 => format!("MULTI; APPEND @text{a} {b}; INCR @count{b}; EXEC"),
+        82..86 => format!("MULTI; SET @session{a} 1 PX 200; INCR @session{a}; EXPIRE @session{a} 100000; EXEC"),
+        86..89 => format!("MSET @old{value} {a} @old{b} {a}; DEL @old{a} @text{b}"),
+        89..91 => format!("RENAME @old{value} @new{a}"),
+        91..93 => format!("MOVE @old{value} 1"),
+        93..99 => format!("SELECT 1; INCR @count{a}; RPUSH @list{a} {b}; RPOPLPUSH @list{a} @list{b}; SELECT 0"),
         _ if a < 4 => "SELECT 1; FLUSHDB; SELECT 0".to_owned(),
-        _ => format!("EVAL return(redis.call('incr',KEYS[1])) 1 count{a}"),
+        _ => format!("EVAL return(redis.call('incr',KEYS[1])) 1 @count{a}"),
     }
 }

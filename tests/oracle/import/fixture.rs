@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use redis::{Connection, RedisResult, Value};
 
-use crate::support::{Cluster, Process, await_text, pontoon, until};
+use crate::support::{Cluster, Process, RedisServer, await_text, pontoon, until};
 
 /// A running `pontoon import`.
 pub struct Importer {
@@ -16,10 +17,15 @@ pub struct Importer {
 impl Importer {
     /// With the directory `state` of the cluster's, and into its first proxy unless the line names another.
     pub fn start(cluster: &Cluster, line: &str) -> Self {
+        Self::reading(cluster, line, Stdio::null())
+    }
+
+    pub fn reading(cluster: &Cluster, line: &str, input: Stdio) -> Self {
         let log = tempfile::NamedTempFile::new_in(&cluster.dir).unwrap().keep().unwrap();
         let mut command = pontoon();
         command.arg("import").args(line.split_whitespace()).current_dir(&cluster.dir);
         command.env("PONTOON_TO", &cluster.proxies[0].address).env("PONTOON_STATE", "state");
+        command.stdin(input);
         Self { process: Process::spawn(command.stdout(log.0.try_clone().unwrap()).stderr(log.0)), log: log.1 }
     }
 
@@ -124,6 +130,17 @@ pub fn contents(connection: &mut Connection, databases: std::ops::Range<u8>) -> 
         }
     }
     all
+}
+
+/// The same keys as they would be in later databases.
+pub fn shifted(contents: Contents, databases: u8) -> Contents {
+    contents.into_iter().map(|((database, name), value)| ((database + databases, name), value)).collect()
+}
+
+/// A server that, like a hosted one, accepts neither replicas nor `CONFIG`.
+pub fn hosted(more: &str) -> RedisServer {
+    let renamed = ["PSYNC", "SYNC", "REPLCONF", "CONFIG"].map(|name| format!("rename-command {name} \"\"\n"));
+    RedisServer::configured(&(renamed.concat() + more))
 }
 
 #[track_caller]

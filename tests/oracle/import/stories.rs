@@ -102,7 +102,7 @@ fn a_redis_that_takes_no_replica_is_scanned_over_tls() {
     );
 
     say(&mut ours, "SET a ours");
-    Importer::start(&cluster, &url).ends(1, "copy it once with --scan");
+    Importer::start(&cluster, &format!("{url} --state refused")).ends(1, "/N names another");
     Importer::start(&cluster, &format!("{url} --scan")).ends(1, "database 0 of");
     Importer::start(&cluster, &format!("{url} --merge --db 0 --match [ab]")).ends(0, "1 keys, 1 keys already existed");
     say(&mut ours, "PERSIST b; SET bx 1");

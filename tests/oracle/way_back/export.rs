@@ -58,6 +58,12 @@ fn redis_loads_what_was_exported() {
     let functions = &mut server.connect();
     assert_eq!(["DBSIZE", "FCALL one 0"].map(|line| ask::<u64>(functions, line)), [0, 1]);
 
+    assert!(cluster.run(&["export", file("own.rdb").to_str().unwrap(), "--db", "3=0"]).status.success());
+    let server = load(&file("own.rdb"));
+    let own = ["KEYS *", "FUNCTION LIST"].map(|line| ask::<Vec<String>>(&mut server.connect(), line));
+    assert_eq!(own, [vec!["third"], vec![]]);
+    assert_eq!(ask::<String>(&mut server.connect(), "INFO keyspace").matches("keys=").count(), 1);
+
     let replica = &mut cluster.connect();
     ask::<()>(replica, "REPLCONF listening-port 1");
     assert!(cmd("SYNC").exec(replica).unwrap_err().to_string().contains("replication is not supported"));

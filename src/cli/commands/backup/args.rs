@@ -14,11 +14,11 @@ use crate::cli::flags::store::StoreFlags;
 use crate::cli::status::cluster_files::ClusterFiles;
 use crate::tools::backup::follow::{AfterBreak, ClusterRule, FollowSettings};
 use crate::tools::backup::{Archive, BackupError, BackupKey, BackupStore, RestoreTarget, SkipTarget, Skips, times};
-use crate::tools::import::args::{ProxyAddress, ProxyLogin, proxy};
+use crate::tools::import::args::{ProxyAddress, ProxyLogin, target};
 use crate::tools::workspace::WorkFlags;
 use crate::topology::flag_values::duration;
 use crate::topology::flag_values::rate;
-use crate::topology::{ClusterId, DATABASE_NUMBERS};
+use crate::topology::{ClusterId, DatabasePair};
 
 const PARTIAL_HELP: &str = "Accept that a cross-shard transaction takes effect on only some of its shards. Without --skip, \
     also restore the writes that were stored after the latest restore point";
@@ -174,15 +174,15 @@ impl FollowedCluster {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Into a serving cluster")]
 pub struct LiveFlags {
-    /// Add the missing keys through this proxy (rediss://HOST:PORT with TLS) instead of creating a cluster
-    #[arg(long, value_name = "HOST:PORT", value_parser = proxy)]
+    /// Add the missing keys through this proxy (rediss://HOST:PORT with TLS) instead of creating a cluster. /N names the target database
+    #[arg(long, value_name = "HOST:PORT[/N]", value_parser = target)]
     pub to: Option<ProxyAddress>,
     /// Restore only keys that match this pattern
     #[arg(long = "match", value_name = "GLOB", requires = "to")]
     pub pattern: Option<OsString>,
-    /// Restore only this database
-    #[arg(long, value_name = "N", requires = "to", value_parser = clap::value_parser!(u32).range(..i64::from(DATABASE_NUMBERS)))]
-    pub db: Option<u32>,
+    /// Restore only this database, optionally into another, as in 2=9; can be repeated
+    #[arg(long, value_name = "SOURCE[=TARGET]", requires = "to")]
+    pub db: Vec<DatabasePair>,
     /// Also overwrite keys that exist
     #[arg(long, requires = "to")]
     pub replace: bool,

@@ -77,8 +77,8 @@ impl MarkCut {
         if let Some((_, name)) = skipped.first().filter(|_| !may_skip || leaders.is_empty()) {
             return Err(CutError::NoLeader(name.clone()));
         }
-        let Exporter { modules, functions_only, .. } = *exporter;
-        let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only, is_probe };
+        let Exporter { modules, functions_only, databases, .. } = *exporter;
+        let plan = ExportPlan { dialect, modules, spread: catalog.spread, functions_only, is_probe, databases };
         let (id, proof) = (MarkId(exporter.entropy.next()), MarkId(exporter.entropy.next()));
         let mut cut = Self { operator: exporter.operator.clone(), plan, shards: Vec::new(), skipped, id, nodes };
         cut.step(&mut leaders, CutStep::Connect).await?;

@@ -22,7 +22,7 @@ use crate::protocol::internal::export::{
     ExportAnswer, ExportCounts, ExportDialect, ExportPlan, ExportRequest, LoadedModules,
 };
 use crate::protocol::prose::os_reason;
-use crate::topology::{ShardName, Slot};
+use crate::topology::{DatabaseMap, ShardName, Slot};
 
 /// The polling interval while a node's answer is pending.
 const ASK_INTERVAL: Duration = Duration::from_millis(1);
@@ -96,6 +96,8 @@ pub struct Exporter {
     pub modules: LoadedModules,
     /// Whether to export only the function libraries.
     pub functions_only: bool,
+    /// If set, only these databases are exported.
+    pub databases: Option<DatabaseMap>,
     /// Whether to leave out the shards that have no leader.
     pub skips_lost: bool,
     /// The clock for deadlines and the file's timestamp.

@@ -105,6 +105,7 @@ fn a_key_stays_until_its_shard_removes_it() {
         spread: Spread::DEFAULT,
         functions_only: false,
         is_probe: false,
+        databases: None,
     };
     let mut file = Vec::new();
     frozen.write_rdb(plan, 1000, &mut |piece| std::io::Write::write_all(&mut file, piece)).unwrap();

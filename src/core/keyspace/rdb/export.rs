@@ -105,7 +105,12 @@ impl Frozen {
         }
         let out = PieceOutput::new(piece_bytes, consume);
         let mut writer = RdbWriter { plan, selected: None, out, counts: ExportCounts::default() };
-        writer.write_libraries(self);
+        if plan.databases.is_none() {
+            writer.write_libraries(self);
+        }
+        if plan.databases.is_none_or(|map| map.target(0).is_some()) {
+            writer.counts.indexes_left_out = self.defined_index_count() as u64;
+        }
         if !plan.functions_only {
             writer.write_keys(self);
         }
@@ -127,7 +132,7 @@ impl Frozen {
                     Value::Hash(hash) => !record.is_expired(time.now_ms) && first_expiry(hash, time).is_some(),
                     _ => false,
                 };
-                plan.spread.shows(database)
+                plan.number_of(database).is_some()
                     && table.sums().held.of(ValueType::Hash).keys > 0
                     && table.next_expiry().is_some()
                     && self.reader.records_from(table, HashPosition(0), Depth::Value).any(|it| has_expiries(&it))
@@ -135,7 +140,9 @@ impl Frozen {
         self.check_reads().map_err(io::Error::other)?;
         Ok(ExportCounts {
             without_field_expiries: loses_expiries.into(),
-            libraries_left_out: Libraries::of(self.library_sources(), plan.dialect).left_out.len() as u64,
+            libraries_left_out: Libraries::of(self.library_sources().filter(|_| plan.databases.is_none()), plan.dialect)
+                .left_out
+                .len() as u64,
             ..ExportCounts::default()
         })
     }
@@ -180,7 +187,7 @@ impl DumpedValue {
 /// The progress of exporting one state.
 struct RdbWriter<'a> {
     plan: ExportPlan,
-    selected: Option<u8>,
+    selected: Option<u32>,
     out: PieceOutput<'a>,
     counts: ExportCounts,
 }
@@ -192,27 +199,26 @@ impl RdbWriter<'_> {
         libraries.loadable.iter().for_each(|source| functions::write_library(&mut self.out, source));
         self.counts.libraries = libraries.loadable.len() as u64;
         self.counts.libraries_left_out = libraries.left_out.len() as u64;
-        self.counts.indexes_left_out = state.defined_index_count() as u64;
     }
 
     fn write_keys(&mut self, state: &Frozen) {
-        let spread = self.plan.spread;
         for data in Slot::all().filter_map(|slot| state.slot(slot)) {
-            for (database, table) in data.tables().filter(|(database, _)| spread.shows(*database)) {
+            for (database, table) in data.tables() {
+                let Some(number) = self.plan.number_of(database) else { continue };
                 let time = data.time(database, state.log_time(), state.header.clock.distance_ms);
                 for record in state.reader.records_from(table, HashPosition(0), Depth::Value) {
                     if self.out.has_failed() {
                         return;
                     }
                     if !record.is_expired(time.now_ms) {
-                        self.write_record(database, &record, time);
+                        self.write_record(number, &record, time);
                     }
                 }
             }
         }
     }
 
-    fn write_record(&mut self, database: Database, record: &Record, time: SlotTime) {
+    fn write_record(&mut self, database: u32, record: &Record, time: SlotTime) {
         if matches!(record.value, Value::Queue(_)) {
             self.counts.queues_left_out += 1;
             return;
@@ -222,9 +228,9 @@ impl RdbWriter<'_> {
             return;
         }
         let out = &mut self.out;
-        if self.selected.replace(database.number()) != Some(database.number()) {
+        if self.selected.replace(database) != Some(database) {
             out.put(&[opcode::SELECT]);
-            write_length(out, database.number().into());
+            write_length(out, database.into());
         }
         if let Some(at) = record.expire_at() {
             out.put(&[opcode::EXPIRY_MS]);
@@ -280,6 +286,7 @@ mod tests {
             spread: Spread::DEFAULT,
             functions_only: false,
             is_probe: false,
+            databases: None,
         };
         let mut pieces = Vec::new();
         let counts = state.write_rdb(plan, piece_bytes, &mut |piece| {

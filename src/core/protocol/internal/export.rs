@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::topology::{ShardId, Slot, Spread, Term};
+use crate::topology::{Database, DatabaseMap, ShardId, Slot, Spread, TargetDatabase, Term};
 
 /// The servers that must be able to load the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,17 @@ pub struct ExportPlan {
     /// Whether to write nothing, and count only what depends on the dialect. Release 0.9.0 ignores this, and writes everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_probe: bool,
+    /// If set, the file has only these databases, under their targets' numbers, and no functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub databases: Option<DatabaseMap>,
+}
+
+impl ExportPlan {
+    /// The number that a database has in the file, unless it is left out.
+    pub fn number_of(&self, database: Database) -> Option<u32> {
+        let number = self.spread.shows(database).then_some(database.number().into())?;
+        self.databases.map_or(Some(number), |map| map.target(number).map(TargetDatabase::number))
+    }
 }
 
 /// One step of an export.

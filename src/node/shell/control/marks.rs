@@ -453,6 +453,7 @@ mod tests {
                 spread: Default::default(),
                 functions_only: false,
                 is_probe: false,
+                databases: None,
             },
         )
     }

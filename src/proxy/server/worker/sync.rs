@@ -67,6 +67,7 @@ impl<B: BackendLinks> Worker<B> {
             // The client could not be told that keys are missing, and a Redis 8 server would send them too.
             modules: LoadedModules::ALL,
             functions_only: wish.functions_only,
+            databases: None,
             skips_lost: false,
             clock: self.clock.clone(),
             entropy: Entropy::system(),

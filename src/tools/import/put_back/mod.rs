@@ -21,7 +21,7 @@ use crate::net::resp_client::RespConnection;
 use crate::protocol::reports::memory::DataSizes;
 use crate::tools::workspace::WorkError;
 use crate::topology::compact::CompactSort;
-use crate::topology::{SLOT_COUNT, Slot, Spread};
+use crate::topology::{SLOT_COUNT, Slot, Spread, TargetDatabase};
 
 /// The limits of the keys that are looked up together.
 const BATCH_KEYS: usize = 512;
@@ -65,6 +65,8 @@ struct PutBack<'a> {
 struct BackupKey {
     key: SourceKey,
     has_flags: bool,
+    target: TargetDatabase,
+    /// Its slot in the target.
     slot: Slot,
     sizes: DataSizes,
 }
@@ -87,11 +89,7 @@ pub fn run(
             return Ok((counts, shortfalls));
         }
         if let Some(shortfall) = shortfalls.first() {
-            bail!(
-                "nothing was written, because {}. Raise the limit, delete keys, or restore fewer with --match. With --force, \
-                 other keys are evicted, or the command stops when the cluster is full",
-                shortfall.text()
-            );
+            bail!("nothing was written, because {}. {}", shortfall.text(), shortfall.cure());
         }
         job.meter.keys.store(0, Relaxed);
         job.meter.kept.store(0, Relaxed);
@@ -114,7 +112,7 @@ impl<'a> PutBack<'a> {
         job.meter.enter(0, if self.writer.is_some() { ImportPhase::Copying } else { ImportPhase::Comparing });
         for slot in Slot::all() {
             let wants = |database, name: &[u8]| job.wants(database, name);
-            state.dump_slot((slot, spread), wants, |database, name, value| self.add(slot, database, name, value))?;
+            state.dump_slot((slot, spread), wants, |database, name, value| self.add(spread, database, name, value))?;
             state.check_reads().map_err(WorkError::from)?;
             job.meter.update(0, |part| (part.done, part.total) = (slot.index() as u64, SLOT_COUNT as u64));
         }
@@ -125,7 +123,11 @@ impl<'a> PutBack<'a> {
         Ok(PutBackCounts { keys: job.meter.keys.load(Relaxed), kept: job.meter.kept.load(Relaxed), ..self.counts })
     }
 
-    fn add(&mut self, slot: Slot, database: u32, name: &[u8], value: DumpedValue) -> Result<()> {
+    fn add(&mut self, spread: Spread, database: u32, name: &[u8], value: DumpedValue) -> Result<()> {
+        let Some(target) = self.job.map.target(database) else {
+            return self.job.leave_out_unmapped(database, Some(name));
+        };
+        let slot = spread.selection(target.number() as u8).database.slot(name);
         match value {
             DumpedValue::Expired => self.counts.expired += 1,
             DumpedValue::Queue => self.job.leave_out(database, Some(name), QUEUES)?,
@@ -133,7 +135,7 @@ impl<'a> PutBack<'a> {
                 self.batch_bytes += name.len() + payload.len();
                 let key = SourceKey { database, name: name.to_vec(), expire_at_ms, payload, flags: None };
                 let sizes = DataSizes { price_bytes: price, footprint_bytes: footprint };
-                self.batch.push(BackupKey { key, has_flags, slot, sizes });
+                self.batch.push(BackupKey { key, has_flags, target, slot, sizes });
             }
         }
         if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
@@ -156,7 +158,7 @@ impl<'a> PutBack<'a> {
 
     /// `present_bytes` is `None` unless the key exists in the cluster.
     fn write(&mut self, backup_key: &BackupKey, present_bytes: Option<u64>) -> Result<()> {
-        let BackupKey { ref key, has_flags, slot, sizes } = *backup_key;
+        let BackupKey { ref key, has_flags, target, slot, sizes } = *backup_key;
         let exists = present_bytes.is_some();
         let job = self.job;
         if key.expire_at_ms.is_some_and(|at| at <= job.clock.wall().get().saturating_add_signed(self.clock_ahead_ms)) {
@@ -168,7 +170,7 @@ impl<'a> PutBack<'a> {
         }
         self.counts.replaced += u64::from(exists);
         if let Some(room) = &mut self.room {
-            room.add(slot, sizes, present_bytes.unwrap_or(0));
+            room.add(target, slot, sizes, present_bytes.unwrap_or(0));
         }
         match &mut self.writer {
             Some(writer) => writer.key(key)?,
@@ -180,14 +182,14 @@ impl<'a> PutBack<'a> {
 
 /// `None` if the user may not ask for the time.
 fn clock_ahead_ms(job: &ImportJob) -> Option<i64> {
-    let mut parts = job.ask(0, &["TIME"]).ok()?.into_list().ok()?.into_iter();
+    let mut parts = job.ask_anywhere(&["TIME"]).ok()?.into_list().ok()?.into_iter();
     let mut next = || parts.next()?.into_text().ok()?.parse::<i64>().ok();
     Some(next()? * 1000 + next()? / 1000 - job.clock.wall().get().cast_signed())
 }
 
 /// The size of each of these keys of one database that exists. It is zero without `needs_sizes`, or if the user may not ask for it.
 fn look_up(connection: &mut RespConnection, keys: &[BackupKey], needs_sizes: bool) -> Result<Vec<Option<u64>>> {
-    connection.select(keys[0].key.database)?;
+    connection.select(keys[0].target.number())?;
     // The proxy's default may be weaker. A user who may not change that can still restore keys.
     connection.push(&["CLIENT", "READS", "STRONG"]);
     for BackupKey { key, .. } in keys {

@@ -24,7 +24,8 @@ use super::super::meter::ImportPhase;
 use super::super::source::SourceKey;
 use super::super::writer::ClusterWriter;
 use super::ledger::{KeyLedger, NamedKey, StreamCommand, StreamStep};
-use super::scan::small_batches;
+use super::pool::CopyAllAgain;
+use super::scan::{LIST_LIBRARIES, library_sources, small_batches};
 use super::server::SLOTS_MOVED;
 use super::snapshot_size;
 use super::spool::{MasterSpool, SpoolHead, Superseded};
@@ -100,6 +101,16 @@ pub fn run<'a>(spool: &'a MasterSpool<'a>) -> Result<()> {
     }
 }
 
+/// Whether a master's follower has no write in flight.
+pub fn has_stopped(spool: &MasterSpool<'_>) -> Result<bool> {
+    Ok(spool.job.state().load::<Checkpoint>(&spool.name(CHECKPOINT_FILE))?.is_none_or(|at| at.is_final))
+}
+
+/// Removes a stopped follower's checkpoint, so that it begins with the next snapshot.
+pub fn forget(spool: &MasterSpool<'_>) -> Result<()> {
+    spool.job.state().remove(&[&spool.name(CHECKPOINT_FILE)])
+}
+
 impl Follower<'_> {
     fn follow(&mut self, head: &SpoolHead) -> Result<std::convert::Infallible> {
         self.at.is_final = false;
@@ -107,10 +118,16 @@ impl Follower<'_> {
         self.job.meter.enter(self.spool.part, ImportPhase::Copying);
         if self.at.generation != head.generation {
             let history = xxh3_64(head.history.as_bytes());
-            if self.at.generation > 0 || self.job.was_resumed() {
-                if history != self.at.history && !self.job.args.allow_shrink {
+            let may_have_lost_keys = history != self.at.history && !self.job.args.allow_shrink;
+            if self.job.has_several_sources() {
+                // Before its first snapshot, all keys in the cluster are those of the others.
+                if self.at.generation > 0 {
+                    return self.stop_all(may_have_lost_keys.then_some((self.spool.part, head.generation)));
+                }
+            } else if self.at.generation > 0 || self.job.was_resumed() {
+                if may_have_lost_keys {
                     self.writer.drain()?;
-                    snapshot_size::check(self.spool, head.generation)?;
+                    snapshot_size::check(self.spool, head.generation, 0)?;
                 }
                 self.clear(None, &self.spool.master.slots)?;
             }
@@ -145,6 +162,14 @@ impl Follower<'_> {
                 unread.drain(..used);
             }
         }
+    }
+
+    /// Stops the followers of all sources, because this one's keys must be removed and cannot be told from theirs.
+    fn stop_all<T>(&mut self, restarted: Option<(usize, u64)>) -> Result<T> {
+        self.writer.drain()?;
+        self.at.is_final = true;
+        self.save()?;
+        bail!(CopyAllAgain { restarted })
     }
 
     /// Runs between items or batches: saves a checkpoint if one is due, and stops if asked to.
@@ -261,6 +286,8 @@ impl Follower<'_> {
                         sent.push(vec![key]);
                     }
                 }
+                StreamStep::Flush(Some(database)) if job.map.target(database).is_none() => {}
+                StreamStep::Flush(_) if job.has_several_sources() => return self.stop_all(None),
                 StreamStep::Flush(only) => {
                     self.await_commands(&mut sent)?;
                     self.clear(only, &master.slots)?;
@@ -271,8 +298,7 @@ impl Follower<'_> {
                     self.clear(None, &slots)?;
                     self.ledger.flushed(offset);
                 }
-                StreamStep::Function if args.is(1, "LOAD") => self.writer.library(args.get(args.len() - 1))?,
-                StreamStep::Function => self.writer.function(&args.from(0).collect::<Vec<_>>())?,
+                StreamStep::Function => self.follow_functions(args)?,
                 StreamStep::Script => job.leave_out(
                     0,
                     None,
@@ -292,6 +318,34 @@ impl Follower<'_> {
         self.retake()?;
         (self.at.offset, self.at.database) = (offset, database);
         Ok(())
+    }
+
+    /// Applies a `FUNCTION` command to the import's own libraries.
+    fn follow_functions(&mut self, args: Args<'_>) -> Result<()> {
+        let job = self.job;
+        if !job.takes_everything() {
+            return Ok(());
+        }
+        if args.is(1, "LOAD") {
+            return self.writer.library(args.get(args.len() - 1));
+        }
+        let deletes = |name: &[u8]| match args.is(1, "DELETE") {
+            true => args.from(2).eq([name]),
+            false => args.is(args.len() - 1, "FLUSH") || args.is(1, "FLUSH"),
+        };
+        // The other servers may still have a library that one of several deletes.
+        if !job.has_several_sources() {
+            job.libraries.delete_where(job, deletes)?;
+        }
+        if !args.is(1, "RESTORE") {
+            return Ok(());
+        }
+        match library_sources(self.ask_master(|connection| connection.ask(&LIST_LIBRARIES))) {
+            Err(error) if is_refusal(&error) => {
+                job.leave_out(0, None, &format!("restored libraries of functions: {error:#}"))
+            }
+            sources => sources?.iter().try_for_each(|code| self.writer.library(code)),
+        }
     }
 
     /// Waits for the sent commands. If one failed, marks its keys for refetching, and those of all later commands, which may depend on it.

@@ -7,7 +7,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 
-use super::super::copy::other_database;
 use crate::keyspace::{ForeignEffect, ImportedAdd, imported_add};
 use crate::protocol::command::{CommandId, CommandSpec, KeyFlag, Route, resolve_replicated};
 use crate::protocol::resp::request::Args;
@@ -132,7 +131,10 @@ impl KeyLedger {
         let count = written.len();
         written.retain(|(database, name)| wants(*database, name));
         let is_whole = written.len() == count && read.iter().all(|(database, name)| wants(*database, name));
-        let is_repeatable = !(is_script || !spec.is_repeatable || command.is_late && has_duration(spec, args));
+        // In the cluster, the number would name another database, which may be another application's.
+        let names_database = other_database(spec, args).is_some();
+        let is_repeatable =
+            !(is_script || names_database || !spec.is_repeatable || command.is_late && has_duration(spec, args));
         match self.judge(&written, &read, offset, is_plain && is_together && is_whole && is_repeatable) {
             true => StreamStep::Send(written),
             false if is_script => StreamStep::Script,
@@ -189,8 +191,7 @@ impl KeyLedger {
 
 /// The keys that a command may write, and those that it only reads.
 fn keys_of(spec: &CommandSpec, args: Args<'_>, database: u32) -> (Vec<NamedKey>, Vec<NamedKey>) {
-    let names_database = matches!(spec.id, CommandId::Move | CommandId::Copy);
-    let other = names_database.then(|| other_database(spec.id, &args.from(0).collect::<Vec<_>>())).flatten();
+    let other = other_database(spec, args);
     let (mut written, mut read, mut positions) = (Vec::new(), Vec::new(), spec.key_positions(args));
     while let Some((position, flags)) = positions.next_with_flags() {
         let name = args.get(position).to_vec();
@@ -204,6 +205,16 @@ fn keys_of(spec: &CommandSpec, args: Args<'_>, database: u32) -> (Vec<NamedKey>,
         written.push((other.unwrap_or(database), name));
     }
     (written, read)
+}
+
+/// The destination database of `MOVE` or `COPY`, if the command names one.
+fn other_database(spec: &CommandSpec, args: Args<'_>) -> Option<u32> {
+    let position = match spec.id {
+        CommandId::Move => 2,
+        CommandId::Copy => (4..args.len()).rfind(|at| args.is(at - 1, "DB"))?,
+        _ => return None,
+    };
+    str::from_utf8(args.get(position)).ok()?.parse().ok()
 }
 
 /// Whether a command sets an expiry relative to its execution time. Redis 7 rewrites such commands to use absolute times.
@@ -256,6 +267,8 @@ mod tests {
             (20, "SET x 1", 0, ""),
             (20, "MOVE a 3", 0, "0:a 3:a"),
             (20, "COPY a b DB 2", 0, "2:b"),
+            (20, "COPY {t}a {t}b DB 0", 0, "0:{t}b"),
+            (20, "MOVE a 20", 0, "0:a 20:a"),
             (20, "SORT {t}a BY w* STORE {t}b", 0, "0:{t}b"),
             (20, "SET a EX PXAT 5", 1, ""),
             (20, "SET a 1 EX 5", 0, "0:a"),

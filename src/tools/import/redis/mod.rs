@@ -1,18 +1,23 @@
 //! A running Redis or Valkey as the source: the importer acts as a replica of each master.
 //!
 //! Each master has two threads with a `spool` between them: the `receiver` fills it, and the `follower` applies it to the cluster by the
-//! rules of the `ledger`. The `guard` keeps the master from relying on the importer. `switch` performs the cutover. `scan` reads a server
-//! that does not accept replicas.
+//! rules of the `ledger`. The `guard` keeps the master from relying on the importer. `switch` performs the cutover. `pool` has the rules for several
+//! servers in one database.
+//!
+//! A server that does not accept replicas is read with `scan`, and followed with `watch` and `repair`.
 
 mod follower;
 mod guard;
 mod ledger;
+mod pool;
 mod receiver;
+mod repair;
 pub mod scan;
 pub mod server;
 mod snapshot_size;
 mod spool;
 pub(super) mod switch;
+mod watch;
 
 use anyhow::Result;
 
@@ -20,7 +25,10 @@ use super::compare::ImportComparison;
 use super::job::{ImportJob, StopRequested};
 use super::meter::ImportPhase;
 use crate::net::resp_client::server_info::ServerInfo;
-pub use receiver::ReplicaRefused;
+use pool::CopyAllAgain;
+pub use pool::{check_members, check_names};
+use receiver::ReplicaRefused;
+pub use repair::PASSES_FILE;
 use server::RedisMaster;
 use spool::MasterSpool;
 pub use switch::{undo_abandoned_switch, way_back};
@@ -37,10 +45,40 @@ pub fn are_fenced(masters: &[RedisMaster]) -> Result<bool> {
     masters.iter().try_fold(true, |all, master| Ok(all && switch::is_fenced(&master.endpoint())?))
 }
 
-/// Replicates all masters until the import is stopped or, with `--switch`, until the cutover is complete.
+/// Whether the source has refused replication, so that the importer cannot make it refuse writes either.
+pub fn follows_by_passes(job: &ImportJob) -> bool {
+    job.state().path.join(PASSES_FILE).exists()
+}
+
+/// Follows all masters until the import is stopped or, with `--switch`, until the cutover is complete.
 pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparison> {
+    if follows_by_passes(job) {
+        return repair::follow(job, masters);
+    }
     let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
     let spools = spools.collect::<Result<Vec<_>>>()?;
+    if job.state().path.join(pool::EMPTYING_FILE).exists() {
+        pool::start_over(job, &spools, None)?;
+    }
+    loop {
+        match replicate(job, masters, &spools) {
+            Err(ref error) if let Some(cause) = error.downcast_ref::<CopyAllAgain>() => {
+                pool::start_over(job, &spools, Some(*cause))?
+            }
+            Err(error) if error.is::<ReplicaRefused>() => {
+                tracing::warn!("{error}. It is followed by comparing its keys, so only --switch proves the copy right");
+                return repair::follow(job, masters);
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+fn replicate<'a>(
+    job: &'a ImportJob,
+    masters: &'a [RedisMaster],
+    spools: &'a [MasterSpool<'a>],
+) -> Result<ImportComparison> {
     // The import is not following until every master has been reached.
     (0..masters.len()).for_each(|part| job.meter.enter(part, ImportPhase::Connecting));
     masters.iter().for_each(guard::warn_if_abort_is_denied);
@@ -58,7 +96,7 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
         let receivers = spools.iter().map(|spool| scope.spawn(move || ending(receiver::run(spool))));
         let followers = spools.iter().map(|spool| scope.spawn(move || ending(follower::run(spool))));
         let threads: Vec<_> = receivers.chain(followers).collect();
-        let switched = job.args.switch.then(|| switch::run(job, masters, &spools));
+        let switched = job.args.switch.then(|| switch::run(job, masters, spools));
         if switched.is_some() {
             job.set_halted(true);
         }

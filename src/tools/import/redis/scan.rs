@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::super::connection::is_refusal;
 use super::super::job::ImportJob;
 use super::super::source::{KeySink, KeySource, Reread, SourceKey};
+use super::pool::DuplicateFinder;
 use super::server::RedisMaster;
 use crate::net::Clock;
 use crate::net::resp_client::server_info::ServerInfo;
@@ -30,6 +31,8 @@ pub struct RedisScan<'a> {
     job: &'a ImportJob,
     masters: &'a [RedisMaster],
     connections: Vec<Option<RespConnection>>,
+    /// Set while several sources are read.
+    duplicates: Option<DuplicateFinder>,
 }
 
 /// Reads keys with their expiries.
@@ -59,11 +62,27 @@ struct Mark {
 
 impl<'a> RedisScan<'a> {
     pub fn new(job: &'a ImportJob, masters: &'a [RedisMaster]) -> Self {
-        Self { job, masters, connections: masters.iter().map(|_| None).collect() }
+        Self { job, masters, connections: masters.iter().map(|_| None).collect(), duplicates: None }
     }
 
     fn ask<T>(&mut self, master: usize, attempt: impl FnMut(&mut RespConnection) -> Result<T>) -> Result<T> {
-        self.job.persist(&self.masters[master].endpoint(), &mut self.connections[master], attempt)
+        self.masters[master].ask(self.job, &mut self.connections[master], attempt)
+    }
+
+    /// Splits names into batches for [`Self::read_keys`].
+    pub fn small_batches<'k>(
+        &mut self,
+        master: usize,
+        database: u32,
+        names: &'k [Vec<u8>],
+    ) -> Result<Vec<&'k [Vec<u8>]>> {
+        self.ask(master, |connection| small_batches(connection, names, |name| (database, name)))
+    }
+
+    /// Reads keys of one master, with `None` for each that does not exist.
+    pub fn read_keys(&mut self, master: usize, database: u32, names: &[Vec<u8>]) -> Result<Vec<Option<SourceKey>>> {
+        let reader = self.masters[master].reader(self.job);
+        self.ask(master, |connection| reader.read(connection, database, names))
     }
 
     /// Delivers the keys of one database, starting at a mark.
@@ -108,6 +127,9 @@ impl<'a> RedisScan<'a> {
                 );
             }
             for key in keys.into_iter().flatten() {
+                if let Some(duplicates) = &mut self.duplicates {
+                    duplicates.check(job, &self.masters[..=at.master], key.database, &key.name)?;
+                }
                 to.key(key)?;
             }
             at.keys += count;
@@ -138,8 +160,9 @@ impl<'a> RedisScan<'a> {
         let mut databases: BTreeMap<_, _> = ServerInfo::of(RespValue::Text(text.into()))?.databases().collect_map();
         // Other implementations of the protocol report their keys late, differently, or not at all.
         let is_listed = databases.len() == lines && (has_section || lines > 0);
-        databases.entry(self.job.args.db.filter(|_| !is_listed).unwrap_or(0)).or_default();
-        if !is_listed && self.job.args.db.is_none() {
+        let named = self.job.args.db.iter().filter(|_| !is_listed).map(|pair| pair.source.into());
+        named.chain([0]).for_each(|database| _ = databases.entry(database).or_default());
+        if !is_listed && self.job.args.db.is_empty() {
             to.left_out(0, None, "databases other than 0, which the source does not list: name each with --db")?;
         }
         databases.retain(|database, _| self.job.wants_database(*database));
@@ -184,6 +207,7 @@ impl<'a> RedisScan<'a> {
 impl KeySource for RedisScan<'_> {
     fn read(&mut self, mark: Option<&str>, to: &mut dyn KeySink) -> Result<()> {
         let (mut places, mut total) = (Vec::new(), 0);
+        self.duplicates = DuplicateFinder::new(self.job)?;
         for master in 0..self.masters.len() {
             self.check_synchronized(master)?;
             for (database, keys) in self.databases(master, to)? {
@@ -208,21 +232,23 @@ impl KeySource for RedisScan<'_> {
             "slots of the Redis Cluster have moved while it was read, so keys may have been missed: run the same \
              command again"
         );
-        if !self.job.wants_libraries() || self.job.args.switch {
+        let is_replicated_switch = self.job.args.switch && !super::follows_by_passes(self.job);
+        if !self.job.takes_everything() || is_replicated_switch {
             return Ok(());
         }
         let mut seen = BTreeSet::new();
         (0..self.masters.len()).try_for_each(|master| self.read_libraries(master, &mut seen, to))?;
-        if self.job.args.compare.is_some() { Ok(()) } else { self.report_modules(to) }
+        if self.job.args.compare.is_some() && !self.job.args.switch { Ok(()) } else { self.report_modules(to) }
     }
 
     fn reread(&mut self, database: u32, name: &[u8]) -> Result<Reread> {
-        let Some(master) = self.masters.iter().position(|master| master.has(name)) else {
-            return Ok(Reread::Absent);
-        };
-        let reader = self.masters[master].reader(self.job);
-        let mut found = self.ask(master, |connection| reader.read(connection, database, &[name.to_vec()]))?;
-        Ok(found.pop().flatten().map_or(Reread::Absent, Reread::Found))
+        let masters = self.masters;
+        for master in (0..masters.len()).filter(|master| masters[*master].has(name)) {
+            if let Some(key) = self.read_keys(master, database, &[name.to_vec()])?.pop().flatten() {
+                return Ok(Reread::Found(key));
+            }
+        }
+        Ok(Reread::Absent)
     }
 }
 

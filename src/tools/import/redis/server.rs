@@ -11,7 +11,7 @@ use super::super::job::ImportJob;
 use super::scan::DumpReader;
 use crate::net::lock;
 use crate::net::resp_client::server_info::{ServerInfo, part};
-use crate::net::resp_client::{Endpoint, RespConnection, RespValue};
+use crate::net::resp_client::{Endpoint, ErrorReply, RespConnection, RespValue};
 use crate::topology::address::join_host_port;
 use crate::topology::compact::CompactSort;
 use crate::topology::slot::redis_cluster_slot;
@@ -68,6 +68,9 @@ impl RedisMaster {
 
     /// Whether these masters still have the slots with which they were discovered.
     pub fn have_same_slots(masters: &[Self]) -> Result<bool> {
+        if masters.len() > 1 && masters[0].slots.is_empty() {
+            return Ok(true);
+        }
         let now = Self::discover(&masters[0].endpoint())?;
         Ok(now.iter().map(|it| &it.slots).eq(masters.iter().map(|it| &it.slots)))
     }
@@ -76,7 +79,34 @@ impl RedisMaster {
         lock(&self.endpoint).clone()
     }
 
-    /// Whether a key belongs to this server.
+    /// Retries a request until it succeeds or fails permanently, following a failover if there is one.
+    pub fn ask<T>(
+        &self,
+        job: &ImportJob,
+        connection: &mut Option<RespConnection>,
+        mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
+    ) -> Result<T> {
+        let find_successor = || self.find_again().map(|()| Some(self.endpoint()));
+        job.persist_moving(&self.endpoint(), find_successor, connection, |connection| {
+            attempt(connection).map_err(|error| match error.downcast_ref() {
+                // It has become a replica, or the search for its successor will find that slots have moved.
+                Some(ErrorReply(text)) if text.starts_with("MOVED ") => std::io::Error::other(text.clone()).into(),
+                _ => error,
+            })
+        })
+    }
+
+    /// Its databases that have keys and a target, each with its number of keys.
+    pub fn key_counts(&self, job: &ImportJob) -> Result<Vec<(u32, u64)>> {
+        let info = self.ask(job, &mut None, |connection| ServerInfo::ask(connection, "keyspace"))?;
+        Ok(info.databases().filter(|(database, _)| job.map.target(*database).is_some()).collect())
+    }
+
+    pub fn key_count(&self, job: &ImportJob) -> Result<u64> {
+        Ok(self.key_counts(job)?.into_iter().map(|(_, keys)| keys).sum())
+    }
+
+    /// Whether a key may be on this server.
     pub fn has(&self, name: &[u8]) -> bool {
         let slot = redis_cluster_slot(name);
         self.slots.is_empty() || self.slots.iter().any(|range| range.contains(&slot))

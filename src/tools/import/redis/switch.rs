@@ -77,20 +77,28 @@ impl Switch<'_> {
         self.servers()?;
         self.approach()?;
         self.masters.iter().try_for_each(|master| copy_indexes(job, master))?;
-        self.check_account()?;
-        self.check_selection()?;
+        check_account(job)?;
+        check_selection(job, self.masters)?;
+        if job.has_several_sources() {
+            // A key that was on two servers for a while may have the wrong one's value, and a sample would miss that.
+            self.compare(None)?;
+        }
         compare::check_readable(job, &mut RedisScan::new(job, self.masters))?;
         self.fence()?;
         ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
-        self.check_account()?;
+        check_account(job)?;
         self.check_counts()?;
-        let keys_max = job.args.compare.unwrap_or(Some(COMPARED_KEYS));
-        let comparison = compare::run(job, &mut RedisScan::new(job, self.masters), keys_max)?;
-        ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
+        let comparison = self.compare(job.args.compare.unwrap_or(Some(COMPARED_KEYS)))?;
         // A server that was restarted meanwhile has lost its fence.
         for server in self.servers()? {
             ensure!(is_fenced(&server)?, "{} has lost the settings that make it refuse writes", server.address);
         }
+        Ok(comparison)
+    }
+
+    fn compare(&self, keys_max: Option<u64>) -> Result<ImportComparison> {
+        let comparison = compare::run(self.job, &mut RedisScan::new(self.job, self.masters), keys_max)?;
+        ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
         Ok(comparison)
     }
 
@@ -208,39 +216,6 @@ impl Switch<'_> {
         Ok(found)
     }
 
-    /// Refuses to send clients to an empty database because of a wrong `--db` or `--match`.
-    fn check_selection(&self) -> Result<()> {
-        let job = self.job;
-        if job.args.db.is_none() && job.args.pattern.is_none() || lock(&job.account).total() > 0 {
-            return Ok(());
-        }
-        for database in job.claimed() {
-            if job.ask(database, &["DBSIZE"])?.into_integer()? > 0 {
-                return Ok(());
-            }
-        }
-        for master in self.masters {
-            let info = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
-            let used = info.databases().filter(|(_, keys)| *keys > 0);
-            if let Some(used) = named(used.map(|(database, keys)| format!("{keys} in database {database}"))) {
-                bail!("no switch: --db and --match select none of the source's keys, of which it has {used}");
-            }
-        }
-        Ok(())
-    }
-
-    fn check_account(&self) -> Result<()> {
-        self.job.evictions.settle(self.job)?;
-        let account = lock(&self.job.account);
-        let reasons: Vec<String> = account.groups().iter().map(|group| group.line()).collect();
-        ensure!(
-            reasons.is_empty() || self.job.args.allow_left_out,
-            "no switch, unless --allow-left-out says that these may be lost:\n{}",
-            reasons.join("\n")
-        );
-        Ok(())
-    }
-
     /// Checks that both sides have the same number of keys without an expiry, which catches what a sample would miss. Other keys may
     /// expire. Each key that was left out or evicted excuses a difference of one.
     fn check_counts(&self) -> Result<()> {
@@ -248,11 +223,11 @@ impl Switch<'_> {
         let Some(excused) = lock(&job.account).keys_max().filter(|_| job.args.pattern.is_none()) else { return Ok(()) };
         let mut counts: (u64, u64) = (0, 0);
         for _ in 0..COUNTS_MAX {
-            let ours = ServerInfo::of(job.ask(0, &["INFO", "keyspace"])?)?;
-            counts = (0, job.claimed().into_iter().map(|database| ours.lasting_keys(database)).sum());
+            let ours = ServerInfo::of(job.ask_anywhere(&["INFO", "keyspace"])?)?;
+            counts = (0, job.claimed().into_iter().map(|(_, target)| ours.lasting_keys(target.number())).sum());
             for master in self.masters {
                 let theirs = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
-                counts.0 += job.databases().map(|database| theirs.lasting_keys(database)).sum::<u64>();
+                counts.0 += job.map.pairs().map(|(database, _)| theirs.lasting_keys(database)).sum::<u64>();
             }
             if counts.0.abs_diff(counts.1) <= excused {
                 return Ok(());
@@ -261,6 +236,39 @@ impl Switch<'_> {
         }
         bail!("the source has {} keys without an expiry, and the cluster {}: --compare names them", counts.0, counts.1)
     }
+}
+
+/// Refuses to send clients to an empty database because of a wrong `--db` or `--match`.
+pub fn check_selection(job: &ImportJob, masters: &[RedisMaster]) -> Result<()> {
+    if job.takes_everything() || lock(&job.account).total() > 0 {
+        return Ok(());
+    }
+    for (_, target) in job.claimed() {
+        if job.ask(target, &["DBSIZE"])?.into_integer()? > 0 {
+            return Ok(());
+        }
+    }
+    for master in masters {
+        let info = ServerInfo::ask(&mut master.endpoint().connect()?, "keyspace")?;
+        let used = info.databases().filter(|(_, keys)| *keys > 0);
+        if let Some(used) = named(used.map(|(database, keys)| format!("{keys} in database {database}"))) {
+            bail!("no switch: --db and --match select none of the source's keys, of which it has {used}");
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a cutover that would lose what was left out.
+pub fn check_account(job: &ImportJob) -> Result<()> {
+    job.evictions.settle(job)?;
+    let account = lock(&job.account);
+    let reasons: Vec<String> = account.groups().iter().map(|group| group.line()).collect();
+    ensure!(
+        reasons.is_empty() || job.args.allow_left_out,
+        "no switch, unless --allow-left-out says that these may be lost:\n{}",
+        reasons.join("\n")
+    );
+    Ok(())
 }
 
 fn fenced_earlier(state: &StateDirectory) -> Result<BTreeSet<String>> {

@@ -145,8 +145,14 @@ impl Mirror {
         let (mut frozen, mark) = (cut.cut.freeze(), cut.mark);
         drop(cut);
         frozen.release_clean_records();
-        let plan =
-            ExportPlan { dialect, modules, spread: mark.position.spread, functions_only: false, is_probe: false };
+        let plan = ExportPlan {
+            dialect,
+            modules,
+            spread: mark.position.spread,
+            functions_only: false,
+            is_probe: false,
+            databases: None,
+        };
         let mut frame = RdbFrame::default();
         let end_marker = self.entropy.hex(MARKER_BITS);
         socket.write_all(format!("$EOF:{end_marker}\r\n").as_bytes())?;
