@@ -1,8 +1,10 @@
 //! `pontoon import` from a `redis-server` on the same machine: its speed, and what it costs the source's clients.
 //!
 //! `cargo bench --bench cluster -- import`. Each of `ROUNDS` (3) imports `KEYS` (1,000,000) values of 100 bytes into a new cluster of three nodes with two
-//! shards. One client sends the source a `GET` or a `SET` each millisecond, before the import and during it.
+//! shards. One client sends the source a `GET` or a `SET` each millisecond, before the import and during it. Then all keys are
+//! compared, which is how long the writers of a source without `PSYNC` must pause.
 
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -16,16 +18,23 @@ const QUIET: Duration = Duration::from_secs(5);
 pub fn main() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let (keys, count) = (number("KEYS", 1_000_000), number("ROUNDS", 3));
-    let mut rounds: Vec<[f64; 4]> = (0..count).map(|_| round(keys)).collect();
+    let mut rounds: Vec<[f64; 6]> = (0..count).map(|_| round(keys)).collect();
     println!("| {keys} keys | median (least to most) |\n| --- | --- |");
-    let rows = ["thousand keys a second", "p99 of the source's client before, ms", "p99 meanwhile, ms", "ratio"];
+    let rows = [
+        "thousand keys a second",
+        "p99 of the source's client before, ms",
+        "p99 meanwhile, ms",
+        "ratio",
+        "a full comparison, s",
+        "its peak memory, MiB",
+    ];
     for (at, what) in rows.into_iter().enumerate() {
         rounds.sort_by(|one, other| one[at].total_cmp(&other[at]));
         println!("| {what} | {:.2} ({:.2} to {:.2}) |", rounds[count / 2][at], rounds[0][at], rounds[count - 1][at]);
     }
 }
 
-fn round(keys: usize) -> [f64; 4] {
+fn round(keys: usize) -> [f64; 6] {
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
     let settings = ["--port", &port.to_string(), "--save", "", "--repl-diskless-sync-delay", "0"];
     let _source = Running::start("", &dir.path().join("source.log"), "redis-server", &settings).expect("redis-server");
@@ -41,15 +50,32 @@ fn round(keys: usize) -> [f64; 4] {
     let ((), before) = with_client(port, || std::thread::sleep(QUIET));
     let (mut ours, from, to) =
         (connect(cluster.proxy_port), format!("redis://127.0.0.1:{port}"), format!("127.0.0.1:{}", cluster.proxy_port));
-    let (took, meanwhile) = with_client(port, || {
+    let ((took, _importer), meanwhile) = with_client(port, || {
         let began = Instant::now();
         let importer = Running::start("", &dir.path().join("import.log"), &binary(), &["import", &from, "--to", &to])
             .expect("an importer");
         let has_all = || redis::cmd("DBSIZE").query::<usize>(&mut ours).is_ok_and(|size| size >= keys);
         assert!(came_about(Duration::from_secs(600), has_all), "{}", importer.last_words());
-        began.elapsed()
+        (began.elapsed(), importer)
     });
-    [keys as f64 / took.as_secs_f64() / 1e3, before, meanwhile, meanwhile / before]
+    let (seconds, peak_mib) = compare(&from, &to);
+    [keys as f64 / took.as_secs_f64() / 1e3, before, meanwhile, meanwhile / before, seconds, peak_mib]
+}
+
+/// The seconds that a comparison of all keys takes, and its peak memory in MiB.
+fn compare(from: &str, to: &str) -> (f64, f64) {
+    let (began, mut peak_kib, mut command) = (Instant::now(), 0.0, Command::new(binary()));
+    command.args(["import", from, "--to", to, "--compare"]).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut comparer = command.spawn().expect("an importer");
+    while comparer.try_wait().expect("its status").is_none() {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", comparer.id())).unwrap_or_default();
+        let peak =
+            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
+        peak_kib = peak.unwrap_or(peak_kib);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert!(comparer.wait().expect("its status").success(), "the copy differs");
+    (began.elapsed().as_secs_f64(), peak_kib / 1024.0)
 }
 
 /// Does something while a client uses the source. Returns the client's p99 too, in milliseconds.

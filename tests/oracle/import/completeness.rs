@@ -144,7 +144,8 @@ fn errors_name_the_password_flag_and_never_the_password() {
         (format!("user:hunter2@{}", locked.addr()), 2, "--source-password-file"),
         (format!("{}?password=hunter2", locked.url()), 2, "--source-password-file"),
         (format!("dump.rdb --to=redis://:hunter2@{}", locked.addr()), 2, "--to-password-file"),
-        (format!("dump.rdb redis://:hunter2@{}", locked.addr()), 2, "unexpected argument"),
+        (format!("dump.rdb redis://:hunter2@{}", locked.addr()), 2, "--source-password-file"),
+        (format!("--release=redis://:hunter2@{}", locked.addr()), 2, "unexpected value"),
     ] {
         let said = Importer::start(&cluster, &line).ends(code, words);
         assert!(!said.contains("hunter2"), "{said}");

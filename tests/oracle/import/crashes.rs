@@ -90,8 +90,9 @@ fn run(kind: SourceKind, seed: u64) {
         let _stop = Stop(&stop);
         for (prefix, url) in urls.iter().enumerate() {
             let (rounds, stop) = (&rounds, &stop);
-            scope.spawn(move || load(url, prefix, seed, rounds, stop));
+            scope.spawn(move || load(url, (kind, prefix), seed, rounds, stop));
         }
+        let flush_at = random.random_range(0..victims.len());
         for (number, victim) in victims.into_iter().enumerate() {
             // Usually wait for the import to recover, so that the fault hits commands in flight.
             if random.random_ratio(2, 3) {
@@ -102,6 +103,9 @@ fn run(kind: SourceKind, seed: u64) {
             until("some load", || if rounds.load(Relaxed) >= enough { Ok(()) } else { Err(String::new()) });
             assert!(importer.is_running(), "{}", importer.said());
             let source = &mut sources[random.random_range(0..urls.len())];
+            if number == flush_at {
+                say(&mut source.connect(), "SELECT 1; FLUSHDB");
+            }
             match victim {
                 Victim::Node => {
                     let name = cluster.leader(["a", "b"][random.random_range(0..2)]);
@@ -143,13 +147,16 @@ fn run(kind: SourceKind, seed: u64) {
 }
 
 /// Writes keys with a prefix until it is told to stop, whether the source is there or not.
-fn load(url: &str, prefix: usize, seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
+fn load(url: &str, (kind, prefix): (SourceKind, usize), seed: u64, rounds: &AtomicU64, stop: &AtomicBool) {
     let (mut random, client, mut connection) = (StdRng::seed_from_u64(!seed), redis::Client::open(url).unwrap(), None);
     while !stop.load(Relaxed) {
         let mut pipe = redis::pipe();
         for _ in 0..10 {
             for line in write(&mut random).replace('@', &format!("{prefix}:")).split("; ") {
-                pipe.add_command(command(line));
+                // Each flush makes all of several servers be copied again, so a stream of them would never let the import end.
+                if line != "FLUSHDB" || kind != SourceKind::SeveralServers {
+                    pipe.add_command(command(line));
+                }
             }
         }
         connection = connection.or_else(|| client.get_connection().ok());

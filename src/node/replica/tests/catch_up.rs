@@ -150,10 +150,12 @@ fn m32_a_follower_whose_own_log_does_not_fit_gives_up_its_state_for_a_snapshot()
     assert_eq!(story.snapshots, 1);
 
     let (index, times) = (story.trio.replica(0).applied(), (story.trio.now(), story.trio.wall()));
+    let logged = story.trio.replica(AWAY).group().last_index();
+    assert!(logged > story.trio.replica(AWAY).applied());
     let declined = story.trio.engines[AWAY].reserve_for_snapshot((SHARD, index), None, times, &mut story.trio.told);
     assert!(declined.unwrap_err().contains("free its outdated state"));
     assert!(story.trio.replica(AWAY).keyspace().is_none());
-    assert_eq!(story.trio.replica(AWAY).group().last_index(), index, "it keeps its log");
+    assert_eq!(story.trio.replica(AWAY).group().last_index(), logged, "it keeps its log");
     story.trio.install(AWAY, Keyspace::new(1));
     assert!(story.trio.replica(AWAY).log().backlog().is_empty());
 }
