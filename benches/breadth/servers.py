@@ -41,7 +41,10 @@ class Pair(NamedTuple):
 def create_certificate(owner: Processes) -> ssl.SSLContext:
     key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key"
     owner.run(*f"openssl req -x509 {key} -subj /CN=localhost -out tls.crt".split())
-    return ssl.create_default_context(cafile=owner.directory / "tls.crt")
+    context = ssl.create_default_context(cafile=owner.directory / "tls.crt")
+    # Otherwise each server picks its own group, and those differ greatly in cost.
+    context.set_ecdh_curve("X25519")
+    return context
 
 
 def start_pontoon(cluster: Cluster, setup: Setup) -> Store:
