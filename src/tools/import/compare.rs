@@ -52,6 +52,9 @@ pub struct ImportComparison {
     types: BTreeMap<&'static str, [u64; 2]>,
     pub different: u64,
     changing: u64,
+    /// The databases and names of the changing keys.
+    #[serde(skip)]
+    changing_keys: Vec<(u32, Vec<u8>)>,
     /// The keys that a pass has rewritten or deleted.
     #[serde(skip)]
     pub repaired: u64,
@@ -121,13 +124,15 @@ pub fn run(job: &ImportJob, source: &mut dyn KeySource, keys_max: Option<u64>) -
     if comparer.found.is_whole && has_libraries && job.takes_everything() && !job.args.switch {
         comparer.compare_libraries()?;
     }
-    for look in 1..=RECHECKS {
-        if !comparer.suspects.is_empty() {
-            job.pause(POLL_PAUSE)?;
-            comparer.reread(source, look == RECHECKS)?;
-        }
-    }
-    Ok(comparer.found)
+    comparer.conclude(source)
+}
+
+/// Compares only the keys that kept changing during an earlier comparison.
+pub fn recheck(job: &ImportJob, source: &mut dyn KeySource, earlier: ImportComparison) -> Result<ImportComparison> {
+    let mut comparer = Comparer::new(job, None, None)?;
+    let suspect = |(database, name)| Suspect { database, name, theirs: None };
+    comparer.suspects = earlier.changing_keys.into_iter().map(suspect).collect();
+    comparer.conclude(source)
 }
 
 /// Compares all keys and libraries, and makes each that differs what the source has delivered.
@@ -351,6 +356,17 @@ impl<'a, 'w> Comparer<'a, 'w> {
         Ok(())
     }
 
+    /// Gives the keys that differed some time to become equal.
+    fn conclude(mut self, source: &mut dyn KeySource) -> Result<ImportComparison> {
+        for look in 1..=RECHECKS {
+            if !self.suspects.is_empty() {
+                self.job.pause(POLL_PAUSE)?;
+                self.reread(source, look == RECHECKS)?;
+            }
+        }
+        Ok(self.found)
+    }
+
     fn reread(&mut self, source: &mut dyn KeySource, is_last: bool) -> Result<()> {
         for mut key in std::mem::take(&mut self.suspects) {
             self.job.check()?;
@@ -365,7 +381,10 @@ impl<'a, 'w> Comparer<'a, 'w> {
             let now_ms = self.job.clock.wall().get();
             match difference(key.theirs, ours, now_ms) {
                 Some(_) if !is_last => self.suspects.push(key),
-                Some(_) if difference(before, key.theirs, now_ms).is_some() => self.found.changing += 1,
+                Some(_) if difference(before, key.theirs, now_ms).is_some() => {
+                    self.found.changing += 1;
+                    self.found.changing_keys.push((key.database, key.name));
+                }
                 difference => self.count(&key, ours, difference),
             }
         }

@@ -113,7 +113,7 @@ fn run(job: &ImportJob) -> Result<(Ending, Option<ImportComparison>)> {
     // A server may have accepted writes since the import completed, unless it is still fenced.
     let is_current = match stage {
         ImportStage::Open => true,
-        _ if args.switch && !redis::follows_by_passes(job) => redis::are_fenced(&masters)?,
+        _ if args.switch => !redis::follows_by_passes(job) && redis::are_fenced(&masters)?,
         ImportStage::Ending => true,
         ImportStage::Ended => masters.is_empty() && copy::is_unchanged(job, source.as_ref())?,
     };

@@ -106,6 +106,14 @@ pub fn has_stopped(spool: &MasterSpool<'_>) -> Result<bool> {
     Ok(spool.job.state().load::<Checkpoint>(&spool.name(CHECKPOINT_FILE))?.is_none_or(|at| at.is_final))
 }
 
+/// Whether a master's replication ID is no longer that of the snapshot that was copied, as after a restart.
+pub fn has_new_history(spool: &MasterSpool<'_>) -> Result<bool> {
+    let copied = spool.job.state().load::<Checkpoint>(&spool.name(CHECKPOINT_FILE))?.filter(|at| at.generation > 0);
+    let Some(copied) = copied else { return Ok(false) };
+    let info = spool.master.ask(spool.job, &mut None, |connection| ServerInfo::ask(connection, "replication"))?;
+    Ok(xxh3_64(info.history().as_bytes()) != copied.history)
+}
+
 /// Removes a stopped follower's checkpoint, so that it begins with the next snapshot.
 pub fn forget(spool: &MasterSpool<'_>) -> Result<()> {
     spool.job.state().remove(&[&spool.name(CHECKPOINT_FILE)])
@@ -118,16 +126,15 @@ impl Follower<'_> {
         self.job.meter.enter(self.spool.part, ImportPhase::Copying);
         if self.at.generation != head.generation {
             let history = xxh3_64(head.history.as_bytes());
-            let may_have_lost_keys = history != self.at.history && !self.job.args.allow_shrink;
             if self.job.has_several_sources() {
                 // Before its first snapshot, all keys in the cluster are those of the others.
                 if self.at.generation > 0 {
-                    return self.stop_all(may_have_lost_keys.then_some((self.spool.part, head.generation)));
+                    return self.stop_all();
                 }
             } else if self.at.generation > 0 || self.job.was_resumed() {
-                if may_have_lost_keys {
+                if history != self.at.history && !self.job.args.allow_shrink {
                     self.writer.drain()?;
-                    snapshot_size::check(self.spool, head.generation, 0)?;
+                    snapshot_size::check(self.spool, head.generation)?;
                 }
                 self.clear(None, &self.spool.master.slots)?;
             }
@@ -165,11 +172,11 @@ impl Follower<'_> {
     }
 
     /// Stops the followers of all sources, because this one's keys must be removed and cannot be told from theirs.
-    fn stop_all<T>(&mut self, restarted: Option<(usize, u64)>) -> Result<T> {
+    fn stop_all<T>(&mut self) -> Result<T> {
         self.writer.drain()?;
         self.at.is_final = true;
         self.save()?;
-        bail!(CopyAllAgain { restarted })
+        bail!(CopyAllAgain)
     }
 
     /// Runs between items or batches: saves a checkpoint if one is due, and stops if asked to.
@@ -287,7 +294,7 @@ impl Follower<'_> {
                     }
                 }
                 StreamStep::Flush(Some(database)) if job.map.target(database).is_none() => {}
-                StreamStep::Flush(_) if job.has_several_sources() => return self.stop_all(None),
+                StreamStep::Flush(_) if job.has_several_sources() => return self.stop_all(),
                 StreamStep::Flush(only) => {
                     self.await_commands(&mut sent)?;
                     self.clear(only, &master.slots)?;

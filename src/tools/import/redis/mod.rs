@@ -58,12 +58,13 @@ pub fn follow(job: &ImportJob, masters: &[RedisMaster]) -> Result<ImportComparis
     let spools = masters.iter().enumerate().map(|(part, master)| MasterSpool::open(job, master, part));
     let spools = spools.collect::<Result<Vec<_>>>()?;
     if job.state().path.join(pool::EMPTYING_FILE).exists() {
-        pool::start_over(job, &spools, None)?;
+        pool::start_over(job, masters, &spools)?;
     }
     loop {
         match replicate(job, masters, &spools) {
-            Err(ref error) if let Some(cause) = error.downcast_ref::<CopyAllAgain>() => {
-                pool::start_over(job, &spools, Some(*cause))?
+            Err(error) if error.is::<CopyAllAgain>() => {
+                tracing::warn!("one server was emptied or sends a new snapshot, so all are copied again");
+                pool::start_over(job, masters, &spools)?;
             }
             Err(error) if error.is::<ReplicaRefused>() => {
                 tracing::warn!("{error}. It is followed by comparing its keys, so only --switch proves the copy right");

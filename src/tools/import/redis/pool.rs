@@ -11,24 +11,22 @@ use super::super::account::key_text;
 use super::super::compare::hash_of;
 use super::super::job::ImportJob;
 use super::super::meter::ImportPhase;
+use super::super::shrink::ShrinkCheck;
 use super::super::writer::ClusterWriter;
+use super::follower;
 use super::scan::scan_page;
 use super::server::RedisMaster;
 use super::spool::MasterSpool;
-use super::{follower, snapshot_size};
 use crate::net::resp_client::server_info::ServerInfo;
 use crate::tools::workspace::SpillingSet;
 
-/// It exists while the targets are being emptied.
+/// It exists from the decision to copy all servers again until the targets are empty.
 pub const EMPTYING_FILE: &str = "source-emptying.json";
 
 /// The error with which a follower of one of several servers stops all of them.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("all servers must be copied again")]
-pub struct CopyAllAgain {
-    /// The number of the server and the generation of its snapshot, if that server may have lost its data.
-    pub restarted: Option<(usize, u64)>,
-}
+pub struct CopyAllAgain;
 
 /// Fails unless these are standalone servers with different data.
 pub fn check_members(masters: &[RedisMaster]) -> Result<()> {
@@ -100,19 +98,33 @@ pub fn check_names(job: &ImportJob, masters: &[RedisMaster]) -> Result<()> {
     Ok(())
 }
 
-/// Empties the targets, and discards what the servers have sent. `cause` is `None` if an earlier run has begun that.
-pub fn start_over(job: &ImportJob, spools: &[MasterSpool<'_>], cause: Option<CopyAllAgain>) -> Result<()> {
-    if let Some((restarted, generation)) = cause.and_then(|cause| cause.restarted) {
-        let mut others_keys = 0;
-        for other in spools.iter().filter(|spool| spool.part != restarted) {
-            others_keys += other.master.key_count(job)?;
-        }
-        snapshot_size::check(&spools[restarted], generation, others_keys)?;
+/// Fails if one of these masters has far fewer keys than the cluster has from it.
+pub fn check_sizes(job: &ImportJob, masters: &[RedisMaster], restarted: &[usize]) -> Result<()> {
+    if job.args.allow_shrink || restarted.is_empty() {
+        return Ok(());
     }
-    tracing::warn!("one server was emptied or sends a new snapshot, so all are copied again");
+    let counts = masters.iter().map(|master| master.key_count(job)).collect::<Result<Vec<_>>>()?;
+    for &at in restarted {
+        let mut size = ShrinkCheck::new(job, None::<fn(&[u8]) -> bool>)?;
+        size.leave_to_others(counts.iter().sum::<u64>() - counts[at]);
+        size.offer_count(counts[at]);
+        size.finish(&masters[at].endpoint().address)?;
+    }
+    Ok(())
+}
+
+/// Empties the targets, and discards what the servers have sent.
+pub fn start_over(job: &ImportJob, masters: &[RedisMaster], spools: &[MasterSpool<'_>]) -> Result<()> {
+    let mut restarted = Vec::new();
+    for spool in spools {
+        restarted.extend(follower::has_new_history(spool)?.then_some(spool.part));
+    }
+    check_sizes(job, masters, &restarted)?;
+    // An earlier run's flush may be in flight.
+    let has_begun = job.state().path.join(EMPTYING_FILE).exists();
     job.state().save(EMPTYING_FILE, &true)?;
     let are_stopped = spools.iter().map(follower::has_stopped).collect::<Result<Vec<_>>>()?;
-    if cause.is_none() || are_stopped.contains(&false) {
+    if has_begun || are_stopped.contains(&false) {
         job.meter.enter(0, ImportPhase::Settling);
         job.settle()?;
     }

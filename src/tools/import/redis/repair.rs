@@ -19,9 +19,9 @@ use super::super::compare::{self, ImportComparison};
 use super::super::indexes::copy_indexes;
 use super::super::job::{ImportJob, POLL_INTERVAL, StopRequested};
 use super::super::meter::{ImportPhase, StreamLink};
-use super::super::shrink::ShrinkCheck;
 use super::super::source::{KeySink, KeySource};
 use super::super::writer::ClusterWriter;
+use super::pool::check_sizes;
 use super::scan::RedisScan;
 use super::server::RedisMaster;
 use super::switch::{check_account, check_selection};
@@ -181,6 +181,9 @@ impl Repairer<'_> {
             let began = self.job.clock.now();
             let found = self.scan.read_keys(master, database, names)?;
             let until = began + self.job.clock.now().since(began) * (1 + REST_PER_READ);
+            if found.iter().any(Option::is_none) {
+                self.accept_restarts(&signs(self.job, self.masters)?.run_ids)?;
+            }
             for (name, key) in names.iter().zip(found) {
                 match key {
                     Some(key) => self.writer.key(&key)?,
@@ -240,15 +243,8 @@ impl Repairer<'_> {
         if self.record.run_ids == run_ids {
             return Ok(());
         }
-        let counts = self.masters.iter().map(|master| master.key_count(job)).collect::<Result<Vec<_>>>()?;
-        let changed =
-            (0..run_ids.len()).filter(|at| self.record.run_ids.get(*at).is_some_and(|it| *it != run_ids[*at]));
-        for at in changed.filter(|_| !job.args.allow_shrink) {
-            let mut size = ShrinkCheck::new(job, None::<fn(&[u8]) -> bool>)?;
-            size.leave_to_others(counts.iter().sum::<u64>() - counts[at]);
-            size.offer_count(counts[at]);
-            size.finish(&self.masters[at].endpoint().address)?;
-        }
+        let has_restarted = |at: &usize| self.record.run_ids.get(*at).is_some_and(|it| *it != run_ids[*at]);
+        check_sizes(job, self.masters, &Vec::from_iter((0..run_ids.len()).filter(has_restarted)))?;
         self.record.run_ids = run_ids.to_vec();
         job.state().save(PASSES_FILE, &self.record)
     }

@@ -103,6 +103,8 @@ impl RedisMaster {
     }
 
     pub fn key_count(&self, job: &ImportJob) -> Result<u64> {
+        // A server that is loading its data answers `INFO`, but not this.
+        self.ask(job, &mut None, |connection| connection.ask(&["SCAN", "0", "COUNT", "1"]))?;
         Ok(self.key_counts(job)?.into_iter().map(|(_, keys)| keys).sum())
     }
 

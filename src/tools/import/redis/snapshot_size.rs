@@ -10,12 +10,10 @@ use super::super::shrink::ShrinkCheck;
 use super::spool::MasterSpool;
 use crate::keyspace::rdb::file::{RdbItem, RdbKey, RdbReader};
 
-/// `others_keys` is the number of keys that the import's other sources have.
-pub fn check(spool: &MasterSpool<'_>, generation: u64, others_keys: u64) -> Result<()> {
+pub fn check(spool: &MasterSpool<'_>, generation: u64) -> Result<()> {
     let master = spool.master;
     let has = |name: &[u8]| master.has(name);
     let mut size = ShrinkCheck::new(spool.job, (!master.slots.is_empty()).then_some(has))?;
-    size.leave_to_others(others_keys);
     let file = File::open(spool.snapshot(generation));
     spool.check(generation)?;
     for item in RdbReader::new(BufReader::new(file?)) {

@@ -13,9 +13,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::super::compare::{self, ImportComparison};
-use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE};
+use super::super::job::{ImportJob, POLL_INTERVAL, RETRY_PAUSE, StopRequested};
 use super::super::state::StateDirectory;
 use super::guard::MinReplicas;
+use super::pool::EMPTYING_FILE;
 use super::scan::RedisScan;
 use super::server::{RedisMaster, SLOTS_MOVED};
 use super::spool::MasterSpool;
@@ -79,16 +80,19 @@ impl Switch<'_> {
         self.masters.iter().try_for_each(|master| copy_indexes(job, master))?;
         check_account(job)?;
         check_selection(job, self.masters)?;
-        if job.has_several_sources() {
-            // A key that was on two servers for a while may have the wrong one's value, and a sample would miss that.
-            self.compare(None)?;
-        }
+        // A key that was on two servers for a while may have the wrong one's value, and a sample would miss that.
+        let whole =
+            job.has_several_sources().then(|| self.compare(|scan| compare::run(job, scan, None))).transpose()?;
         compare::check_readable(job, &mut RedisScan::new(job, self.masters))?;
         self.fence()?;
         ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
         check_account(job)?;
         self.check_counts()?;
-        let comparison = self.compare(job.args.compare.unwrap_or(Some(COMPARED_KEYS)))?;
+        if let Some(whole) = whole {
+            self.compare(|scan| compare::recheck(job, scan, whole))?;
+        }
+        let keys_max = job.args.compare.unwrap_or(Some(COMPARED_KEYS));
+        let comparison = self.compare(|scan| compare::run(job, scan, keys_max))?;
         // A server that was restarted meanwhile has lost its fence.
         for server in self.servers()? {
             ensure!(is_fenced(&server)?, "{} has lost the settings that make it refuse writes", server.address);
@@ -96,10 +100,17 @@ impl Switch<'_> {
         Ok(comparison)
     }
 
-    fn compare(&self, keys_max: Option<u64>) -> Result<ImportComparison> {
-        let comparison = compare::run(self.job, &mut RedisScan::new(self.job, self.masters), keys_max)?;
-        ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
-        Ok(comparison)
+    fn compare(&self, run: impl FnOnce(&mut RedisScan<'_>) -> Result<ImportComparison>) -> Result<ImportComparison> {
+        let outcome = run(&mut RedisScan::new(self.job, self.masters)).and_then(|comparison| {
+            ensure!(comparison.different == 0, "source and cluster differ:\n{}", comparison.lines().join("\n"));
+            Ok(comparison)
+        });
+        if self.job.has_several_sources() && outcome.as_ref().is_err_and(|error| !error.is::<StopRequested>()) {
+            // Deleting a duplicate from one server deletes the other's key from the cluster, so following cannot repair this.
+            self.job.state().save(EMPTYING_FILE, &true)?;
+            tracing::warn!("the next run copies all servers again");
+        }
+        outcome
     }
 
     /// Waits until the cluster is as near to the source as it gets.
