@@ -14,7 +14,7 @@ fn verdict_in(database: u8, spec: Option<&CommandSpec>, rules: &str, line: &str)
     write_array(&mut bytes, line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter());
     parse_array(&bytes, &mut spans).unwrap();
     let (args, rules) = (Args::new(&bytes, &spans), UserRules::parse(rules).unwrap());
-    let spec = spec.unwrap_or_else(|| resolve_with_foreign(args).or_else(|_| command::resolve(args)).unwrap());
+    let spec = spec.unwrap_or_else(|| command::resolve(args).or_else(|_| resolve_with_foreign(args)).unwrap());
     let verdict = Rights::new("u", &rules).unwrap().indexed().check(spec, args, database);
     assert_eq!(Rights::decode(&Rights::encode("u", &rules)).check(spec, args, database), verdict);
     // The proxy checks a search again once it knows the index's prefixes.
