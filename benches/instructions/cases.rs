@@ -26,7 +26,7 @@ const SCRIPT: &[u8] = b"return redis.call('SET', KEYS[1], ARGV[1])";
 pub type Work = Box<dyn FnMut(&Meter)>;
 type Prepare = fn() -> Work;
 
-pub const CASES: [(&str, Prepare); 30] = [
+pub const CASES: [(&str, Prepare); 33] = [
     ("codec: parse GET", || parsed(get)),
     ("codec: parse SET of 100 bytes", || parsed(set)),
     ("codec: end of a reply of 100 bytes", reply_ends),
@@ -36,6 +36,9 @@ pub const CASES: [(&str, Prepare); 30] = [
     ("proxy over Raft: GET, 32 of one client", || raft::turns(get, 1, 32, VALUE_BYTES)),
     ("proxy over Raft: GET, one of each of 64 clients", || raft::turns(get, 64, 1, VALUE_BYTES)),
     ("proxy over Raft: SET, 32 of one client", || raft::turns(set, 1, 32, b"+OK\r\n".len())),
+    ("proxy over Raft: SET, one of each of 64 clients", || raft::turns(set, 64, 1, b"+OK\r\n".len())),
+    ("proxy over Raft: GET, one of each of 64 confined clients", || raft::tenant_turns(get, VALUE_BYTES)),
+    ("proxy over Raft: SET, one of each of 64 confined clients", || raft::tenant_turns(set, b"+OK\r\n".len())),
     ("proxy over Raft: MGET of 10, one of each of 64 clients", || {
         raft::turns(multi_get, 64, 1, b"*10\r\n".len() + 10 * VALUE_BYTES)
     }),

@@ -38,6 +38,10 @@ struct Proxy {
 
 impl Proxy {
     fn new(level: Level, protocol: ClientProtocol, clients: usize) -> Self {
+        Self::with_tables(level, protocol, clients, "")
+    }
+
+    fn with_tables(level: Level, protocol: ClientProtocol, clients: usize, tables: &str) -> Self {
         let mut text = "version = 1\n".to_owned();
         for node in 0..NODES {
             text += &format!("[[node]]\nname = 'n{node}'\naddr = 'h:{}'\n", node + 1);
@@ -45,6 +49,7 @@ impl Proxy {
         for shard in 0..NODES {
             text += &format!("[[shard]]\nname = 's{shard}'\nnodes = ['n0', 'n1', 'n2']\n");
         }
+        text += tables;
         let config = ShardsConfig::parse(&text, "shards.toml").expect("it is valid");
         let mut catalog = Catalog::found(ClusterId(1), 1, &config, &BTreeMap::new());
         catalog.level = level;
@@ -171,6 +176,16 @@ fn status(catalog: &Catalog, node: NodeIndex) -> NodeStatus {
 /// `OPERATIONS` requests of so many clients, of each so many in one piece, with answers of some length.
 pub fn turns(of: fn(usize) -> Vec<u8>, clients: usize, depth: usize, answer_bytes: usize) -> Work {
     work(Proxy::new(Level::OLDEST, ClientProtocol::Redis, clients), pieces(of, depth), answer_bytes)
+}
+
+/// One request of each of 64 clients, whose user is confined to a database with a quota.
+pub fn tenant_turns(of: fn(usize) -> Vec<u8>, answer_bytes: usize) -> Work {
+    let tables = "[[user]]\nname = 'default'\nrules = 'on nopass ~* &* +@all db=0'\n[memory]\nquota = { 0 = '1gb' }\n";
+    let mut proxy = Proxy::with_tables(Level::NEWEST, ClientProtocol::Redis, 64, tables);
+    proxy.engine.client_data(proxy.clients[0], b"SELECT 1\r\n");
+    proxy.turn(&Meter { is_on: false });
+    assert!(proxy.received[&proxy.clients[0]] > b"+OK\r\n".len(), "the user is confined");
+    work(proxy, pieces(of, 1), answer_bytes)
 }
 
 /// Calls of a script that the proxy knows, one of each of 64 clients.
