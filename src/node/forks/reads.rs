@@ -11,7 +11,7 @@ use crate::keyspace::{Garbage, Keyspace, Read, ReadAt, ReadError, ScriptCounts, 
 use crate::memory_hook;
 use crate::net::Moment;
 use crate::node::answers::Ticket;
-use crate::node::memory::permits::Permit;
+use crate::node::memory::permits::{Claim, Lane, Permit, Permits};
 use crate::node::parking::{ClientKey, ClientQueue, ParkedRequest, ParkedRequests, Reason, renewed_deadline};
 use crate::node::reads::WaitingRead;
 use crate::planted::{self, Bug};
@@ -26,6 +26,9 @@ const WAITING_MAX: usize = 64;
 const SHORT_SEARCH_MAX: Duration = Duration::from_secs(1);
 /// A further search may start once all running ones have taken this long, so that a quick one does not wait for a report.
 const OVERTAKEN_AFTER: Duration = Duration::from_millis(20);
+
+/// What a read over all keys may hold before the pool of forks makes it wait: its fork, and its first steps.
+const SCAN_BYTES: u64 = 2 * memory_hook::STEP_BYTES as u64;
 
 /// Parses the body of a read. If it `covers` all keys, it starts with the slots to cover.
 #[inline]
@@ -72,7 +75,8 @@ pub struct ForkedRead {
     pub state: Box<Keyspace>,
     /// The log index of that state, with the mark of a checked read.
     pub index: LogIndex,
-    pub _permit: Permit,
+    /// Those of its request and of its scan.
+    pub _permits: [Permit; 2],
 }
 
 pub struct ReadResult {
@@ -159,13 +163,20 @@ pub struct SlowReads {
     /// The latest time that it has been told.
     now: Moment,
     threads: usize,
+    permits: Permits,
     /// Forks that will not run. They may hold the last reference to much data.
     dropped: VecDeque<Box<ForkedRead>>,
 }
 
 impl SlowReads {
-    pub fn new(threads: usize) -> Self {
-        Self { threads, ..Self::default() }
+    pub fn new(threads: usize, permits: Permits) -> Self {
+        Self { threads, permits, ..Self::default() }
+    }
+
+    /// A read over all keys forks every shard of the node, so the limits of one replica do not bound its memory.
+    pub fn claim_scan(&self, ticket: &Ticket, now: Moment) -> Option<Permit> {
+        let owner = ClientKey::of(ticket).permit_owner();
+        self.permits.claim(Claim { lane: Lane::Scans, owner, bytes: SCAN_BYTES }, now)
     }
 
     /// The number of reads that are running or wait for a thread.
@@ -314,7 +325,7 @@ mod tests {
         let write = Entry::Write { time, seed: 0, resp3: false, identity: None, seen: 0, selection, request };
         state.apply_blocking(&write, &mut Vec::new()).unwrap();
         ForkedRead {
-            _permit: Permit::default(),
+            _permits: Default::default(),
             search: None,
             ticket: Ticket {
                 connection: 0,
@@ -342,7 +353,7 @@ mod tests {
             read.search = Some(ForkedSearch::new(read.ticket, Moment::default(), read.deadline));
             coverage::put(&mut read.body, &SlotRuns::all());
             read.body.extend(request_of(&[&b"FT.INFO"[..], b"i", b""]));
-            let mut reads = SlowReads::new(2);
+            let mut reads = SlowReads::new(2, Permits::default());
             reads.add(read);
             let read = reads.start(&mut Garbage::default()).unwrap();
             reads.review_searches(Moment::at(Duration::from_secs(seconds)), is_memory_short, |_| is_abandoned);
@@ -373,7 +384,7 @@ mod tests {
     #[test]
     fn a_search_overtakes_slow_ones_without_taking_the_thread_of_another_read() {
         let at = |ms| Moment::at(Duration::from_millis(ms));
-        let mut reads = SlowReads::new(2);
+        let mut reads = SlowReads::new(2, Permits::default());
         let mut clients = 0..;
         let mut add = |reads: &mut SlowReads, is_search: bool| {
             let mut read = large_read();

@@ -19,7 +19,9 @@ pub enum Purpose {
     Fetch,
     /// The operations and answers of a cross-shard transaction.
     Prepare,
-    /// A small claim of those three kinds that passes a large one.
+    /// The copy of a shard's slots for a slow read over all keys, and what that read takes before the pool of forks counts it.
+    Scan,
+    /// A small claim of those four kinds that passes a large one.
     Passing,
     Snapshot,
     /// The part of a batch of slots that has not arrived.
@@ -31,10 +33,11 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Request,
         Self::Fetch,
         Self::Prepare,
+        Self::Scan,
         Self::Passing,
         Self::Snapshot,
         Self::Slots,
@@ -49,18 +52,18 @@ impl Purpose {
 
 /// Whether the holds of one purpose reduce what is free for another.
 const fn counts_against(holder: Purpose, asker: Purpose) -> bool {
-    use Purpose::{Fetch, Grant, Index, Passing, Prepare, Request, Slots, Snapshot};
+    use Purpose::{Fetch, Grant, Index, Passing, Prepare, Request, Scan, Slots, Snapshot};
     match (holder, asker) {
-        (Request | Fetch | Prepare, Request | Fetch | Prepare | Passing) => true,
+        (Request | Fetch | Prepare | Scan, Request | Fetch | Prepare | Scan | Passing) => true,
         // Permits are brief, and a stream of them could keep a repair out for good.
-        (Request | Fetch | Prepare, Snapshot | Slots | Index) => false,
+        (Request | Fetch | Prepare | Scan, Snapshot | Slots | Index) => false,
         // Permits have a floor, so a promise only slows long requests down.
-        (Snapshot | Slots | Index, Request | Fetch | Prepare | Passing | Snapshot | Slots | Index) => true,
+        (Snapshot | Slots | Index, Request | Fetch | Prepare | Scan | Passing | Snapshot | Slots | Index) => true,
         // It could take what is reserved for the oldest claim.
-        (Passing, Request | Fetch | Prepare | Passing | Snapshot | Slots | Index) => false,
+        (Passing, Request | Fetch | Prepare | Scan | Passing | Snapshot | Slots | Index) => false,
         // The plan has room for all data within the limit.
-        (Grant, Request | Fetch | Prepare | Passing | Snapshot | Slots | Index) => false,
-        (Request | Fetch | Prepare | Passing | Snapshot | Slots | Index | Grant, Grant) => false,
+        (Grant, Request | Fetch | Prepare | Scan | Passing | Snapshot | Slots | Index) => false,
+        (Request | Fetch | Prepare | Scan | Passing | Snapshot | Slots | Index | Grant, Grant) => false,
     }
 }
 

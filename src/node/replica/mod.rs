@@ -53,7 +53,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::answers::Ticket;
-use super::forks::ForkQueue;
+use super::forks::{ForkQueue, SlowReads};
 use super::machine::Machine;
 use super::migration::{Bucket, Waits};
 use super::tier::{Budget, Tier};
@@ -193,7 +193,8 @@ impl Replica {
         self.log.backlog_mut().configure(shared.script_pace, options.slow_steps);
         let threads = options.threads.max(forks::THREADS_MIN);
         self.forks = ForkQueue::new(first_context, threads);
-        self.reads.configure(options.reads, threads, first_context);
+        let slow_reads = SlowReads::new(threads, self.admission.memory().permits().clone());
+        self.reads.configure(options.reads, slow_reads, first_context);
         self.tier.attach(shared.budget, first_context);
         self.migration.configure(options.moves);
         self.migration.refresh(&self.log);

@@ -48,18 +48,21 @@ pub enum Lane {
     Requests,
     Fetches,
     Prepares,
+    /// Slow reads over all keys.
+    Scans,
     /// Small claims that their own lane refuses, so that a large request that is stuck does not stop them. It has no queue.
     Passing,
 }
 
 impl Lane {
-    const ALL: [Self; 4] = [Self::Requests, Self::Fetches, Self::Prepares, Self::Passing];
+    const ALL: [Self; 5] = [Self::Requests, Self::Fetches, Self::Prepares, Self::Scans, Self::Passing];
 
     const fn purpose(self) -> Purpose {
         match self {
             Self::Requests => Purpose::Request,
             Self::Fetches => Purpose::Fetch,
             Self::Prepares => Purpose::Prepare,
+            Self::Scans => Purpose::Scan,
             Self::Passing => Purpose::Passing,
         }
     }

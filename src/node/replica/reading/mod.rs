@@ -25,6 +25,7 @@ use crate::net::Moment;
 use crate::node::TICK;
 use crate::node::answers::{Ticket, Timing};
 use crate::node::forks::{ForkedRead, ForkedSearch, SlowReads, parse_read};
+use crate::node::memory::permits::Permit;
 use crate::node::options::ReadOptions;
 use crate::node::parking::ClientKey;
 use crate::node::reads::lease::Lease;
@@ -88,8 +89,8 @@ impl ReadPath {
     }
 
     /// Sets the node's options, and the context of the first ReadIndex request.
-    pub(super) fn configure(&mut self, options: ReadOptions, fork_reads_max: usize, first_context: u64) {
-        (self.options, self.slow) = (options, SlowReads::new(fork_reads_max));
+    pub(super) fn configure(&mut self, options: ReadOptions, slow: SlowReads, first_context: u64) {
+        (self.options, self.slow) = (options, slow);
         self.waiting.begin_at(first_context);
     }
 
@@ -337,6 +338,8 @@ impl ReadPath {
         if cx.turn.answers.is_refused(ticket) {
             return refuse_read(ticket, RefusalReason::Superseded, cx);
         }
+        let scan = if covers { self.slow.claim_scan(&ticket, cx.turn.now) } else { Some(Permit::default()) };
+        let Some(scan) = scan else { return refuse_read(ticket, RefusalReason::Backpressure, cx) };
         let parsed = cx.log.keyspace().zip(parse_read(body, covers, cx.turn.spans));
         let is_search = parsed.as_ref().is_some_and(|(_, (_, args))| is_search(*args));
         let Some((keyspace, (_, args))) = parsed else { return refuse_read(ticket, RefusalReason::NoReplica, cx) };
@@ -353,7 +356,7 @@ impl ReadPath {
             at,
             state,
             index,
-            _permit: asked.permit.transfer(),
+            _permits: [asked.permit.transfer(), scan],
         });
         true
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::internal::frame::ReplyHead;
 use crate::protocol::internal::txn::{LockName, Operation, SlotList, TxnStep};
+use crate::protocol::reports::memory::CgroupShare;
 use crate::protocol::resp::request::request_of;
 use crate::protocol::wire::Wire;
 
@@ -83,4 +84,35 @@ fn a_read_behind_a_lock_that_stays_is_refused() {
     let reads = [0, 1].map(|node| trio.count(node, None));
     trio.ticks(420);
     assert_eq!(reads.map(|read| trio.refusal(read)), [RefusalReason::Locked, RefusalReason::Behind].map(Some));
+}
+
+#[test]
+fn a_short_node_forks_only_a_few_reads_over_all_keys_at_a_time() {
+    let mut trio = forks::with_threshold(0);
+    trio.write(0, "value");
+    trio.ticks(2);
+    trio.engines[0].memory().share_cgroup(Some(CgroupShare::new(256 << 20, 1)));
+    trio.engines[0].memory().use_up();
+    let list_keys = |trio: &mut Trio, client| {
+        let mut body = Vec::new();
+        coverage::put(&mut body, &SlotRuns::of([Slot::of_key(b"k")]));
+        body.extend(request_of(&[b"KEYS", b"*"]));
+        trio.ask_body(0, &body, Slot::of_key(b"k"), |head| {
+            (head.client, head.level, head.slot) = (client, ReadLevel::Session, None);
+            head.kind = RequestKind::Read(ReadKind { after_writes: false, covers: true, is_checked: false });
+        })
+    };
+    trio.stalled_forks.insert(0);
+    let reads = Vec::from_iter((1..=30).map(|client| list_keys(&mut trio, client)));
+    trio.exchange();
+    let (refused, forked): (Vec<u64>, _) = reads.into_iter().partition(|id| trio.refusal(*id).is_some());
+    assert!((1..10).contains(&forked.len()), "{} forks", forked.len());
+    assert!(refused.iter().all(|id| trio.refusal(*id) == Some(RefusalReason::Backpressure)));
+
+    trio.stalled_forks.clear();
+    trio.ticks(2);
+    let later = list_keys(&mut trio, 31);
+    trio.ticks(2);
+    assert!(forked.iter().chain([&later]).all(|id| trio.reply(*id).is_some()));
+    assert_eq!(trio.engines[0].memory().permits().held_bytes(), 0);
 }

@@ -306,7 +306,8 @@ impl MetricsSource for NodeMetrics {
             registry.register(*name, *help, ConstGauge::new(signed(*value)));
         }
         let held = Purpose::ALL.iter().zip(published.held_bytes).map(|(purpose, bytes)| {
-            let help = "Memory that is set aside for a request, fetch, prepare, snapshot, slots or grant in progress";
+            let help =
+                "Memory that is set aside for a request, fetch, prepare, scan, snapshot, slots or grant in progress";
             (("memory_held_bytes", help, bytes), vec![("purpose", purpose.name())])
         });
         families(registry, held.collect(), set_gauge);
