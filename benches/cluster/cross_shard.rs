@@ -1,6 +1,6 @@
 //! Measures cross-shard transactions against their targets, on three nodes that host three shards, and one proxy.
 //!
-//! `cargo bench --bench cluster -- cross-shard` takes about 100 s, and fails if a figure is beyond its floor. The two sides of each ratio alternate in each
+//! `cargo bench --bench cluster -- cross-shard` takes about 140 s, and fails if a figure is beyond its floor. The two sides of each ratio alternate in each
 //! of `ROUNDS` (3), on the same CPUs as the load, which comes from one thread.
 
 use std::collections::BTreeSet;
@@ -194,19 +194,45 @@ fn ask(mut socket: &TcpStream, request: &[u8]) {
     assert!(bytes > 0 && reply[0] != b'-', "{}", String::from_utf8_lossy(&reply[..bytes]));
 }
 
-/// Repeats a script for a while. Returns the cluster's CPU time per call in microseconds, and the time per script in milliseconds.
-fn cost_of_script(cluster: &Cluster, socket: &TcpStream, calls: u32) -> [f64; 2] {
-    let cpu = || cluster.nodes.iter().chain([&cluster.proxy]).map(|process| process.cpu()).sum::<Duration>();
-    let request = Exchange::script(MANY_CALLS, &["0", &calls.to_string()], 1).request;
-    let (before, began, mut runs) = (cpu(), Instant::now(), 0);
+/// Repeats a request of so many calls for a while. Returns the cluster's CPU time per call in microseconds, and the time per request in
+/// milliseconds.
+fn cost_of(cluster: &Cluster, socket: &TcpStream, request: &[u8], calls: u32) -> [f64; 2] {
+    let (before, began, mut runs) = (cluster.cpu(), Instant::now(), 0);
     while began.elapsed() < TURN * 3 / 2 {
-        ask(socket, &request);
+        ask(socket, request);
         runs += 1;
     }
     [
-        (cpu() - before).as_secs_f64() * 1e6 / f64::from(runs * calls),
+        (cluster.cpu() - before).as_secs_f64() * 1e6 / f64::from(runs * calls),
         began.elapsed().as_secs_f64() * 1e3 / f64::from(runs),
     ]
+}
+
+/// Compares one client's reads of two shards with the same reads under one hash tag.
+fn compare_reads(cluster: &Cluster, socket: &TcpStream, [first, last]: [&str; 2], table: &mut Table) {
+    let members = Vec::from_iter((0..30).map(|number| number.to_string())).join(" ");
+    let fill = |line: String| ask(socket, &command(&Vec::from_iter(line.split(' '))));
+    for (key, skipped) in [(format!("{{{first}}}a"), 0), (format!("{{{first}}}b"), 10), (format!("{{{last}}}b"), 10)] {
+        let members = Vec::from_iter(members.split(' ').skip(skipped).take(20)).join(" ");
+        fill(format!("SADD {key}:set {members}"));
+        fill(format!("PFADD {key}:log {members}"));
+        fill(format!("XADD {key}:stream * field value"));
+    }
+    for line in [
+        "SINTER @a:set @b:set",
+        "PFCOUNT @a:log @b:log",
+        "XREAD STREAMS @a:stream @b:stream 0 0",
+        "EVAL_RO return(redis.call('SCARD',KEYS[1])+redis.call('SCARD',KEYS[2])) 2 @a:set @b:set",
+    ] {
+        let [apart, tagged] = [last, first].map(|tag| {
+            let line = line.replace("@a", &format!("{{{first}}}a")).replace("@b", &format!("{{{tag}}}b"));
+            command(&Vec::from_iter(line.split(' ')))
+        });
+        let costs = rounds(|| [&apart, &tagged].map(|request| cost_of(cluster, socket, request, 1)[0]));
+        let name = line.split(' ').next().unwrap_or(line);
+        let what = format!("one client's `{name}` of two shards: CPU microseconds, to one hash tag");
+        table.row(&what, &costs, Some(Target { goal: 3.0, floor: 4.5 }));
+    }
 }
 
 pub fn main() -> ExitCode {
@@ -235,7 +261,10 @@ pub fn main() -> ExitCode {
         Some(Target { goal: 0.5, floor: 0.28 }),
     );
 
-    let costs = rounds(|| [10_000, 100].map(|calls| cost_of_script(&cluster, &socket, calls)));
+    compare_reads(&cluster, &socket, [&of_first[0], &of_last[0]], &mut table);
+
+    let script = |calls: u32| Exchange::script(MANY_CALLS, &["0", &calls.to_string()], 1).request;
+    let costs = rounds(|| [10_000, 100].map(|calls| cost_of(&cluster, &socket, &script(calls), calls)));
     let [cpu, times] = [0, 1].map(|at| Vec::from_iter(costs.iter().map(|[long, short]| [long[at], short[at]])));
     table.row(
         "script of 10,000 calls: CPU microseconds per call, to one of 100",

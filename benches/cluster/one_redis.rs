@@ -29,6 +29,7 @@ pub fn rate_on(cpu: Option<&str>, port: u16, command: &str, depth: u32, requests
 
 #[derive(Clone, Copy)]
 struct Load<'a> {
+    /// The name of one of `redis-benchmark`'s tests, or the words of a request.
     command: &'a str,
     clients: u32,
     /// The length of each client's pipeline.
@@ -44,9 +45,10 @@ fn run_benchmark(cpu: Option<&str>, port: u16, load: Load, keys: &str) -> f64 {
         benchmark.args(["taskset", "-c", cpu]);
     }
     benchmark.args(["redis-benchmark", "--csv", "-c", &clients, "-d", "100", "-r", keys]);
-    let output = benchmark.args(["-p", &port, "-t", load.command, "-P", &depth, "-n", &requests]).output();
+    benchmark.args(["-p", &port, "-P", &depth, "-n", &requests]);
+    let output = benchmark.args((!load.command.contains(' ')).then_some("-t")).args(load.command.split(' ')).output();
     let text = String::from_utf8(output.expect("env is installed").stdout).expect("it prints text");
-    let rate = text.lines().last().and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
+    let rate = text.lines().last().and_then(|row| row.rsplit(',').nth(6)?.trim_matches('"').parse().ok());
     rate.unwrap_or_else(|| panic!("redis-benchmark printed no rate: {text}"))
 }
 
@@ -91,6 +93,38 @@ fn replicated_redis(dir: &Path) -> Service {
     Service { port, _processes: processes }
 }
 
+/// Compares the reads that could take the log with those that cannot.
+fn compare_reads(cluster: &Cluster, older: Option<&Cluster>, table: &mut Table) {
+    let rate = |cluster: &Cluster, command: &str, requests| {
+        run_benchmark(Some(CPUS[1]), cluster.proxy_port, Load { command, clients: 1, depth: 1, requests }, KEYS)
+    };
+    redis_says(cluster.proxy_port, &["XADD", "stream", "*", "field", "value"]);
+    let scripts =
+        ["EVAL", "EVAL_RO"].map(|name| format!("{name} return(redis.call('GET',KEYS[1])) 1 key:__rand_int__"));
+    let streams = ["XREAD BLOCK 0", "XREAD"].map(|start| format!("{start} STREAMS stream 0"));
+    for (name, commands, target) in [
+        ("EVALs/s that only read, one client, to EVAL_RO", scripts, Target { goal: 0.95, floor: 0.85 }),
+        ("XREAD BLOCKs/s that find entries, one client, to XREAD", streams, Target { goal: 0.9, floor: 0.75 }),
+    ] {
+        for round in 0..table.rounds() {
+            table.add(name, target, alternate(round, &commands, |command| rate(cluster, command, 5_000)));
+        }
+        table.print_rows();
+    }
+    let Some(older) = older else { return };
+    let per_cpu_second = |cluster: &&Cluster| {
+        const WAITS: u32 = 1_000;
+        let before = cluster.cpu();
+        rate(cluster, "XREAD BLOCK 1 STREAMS idle 0", WAITS);
+        f64::from(WAITS) / (cluster.cpu() - before).as_secs_f64()
+    };
+    for round in 0..table.rounds() {
+        let name = "XREAD BLOCKs of an idle stream per CPU second, to the older build";
+        table.add(name, Target { goal: 1.0, floor: 0.9 }, alternate(round, &[cluster, older], per_cpu_second));
+    }
+    table.print_rows();
+}
+
 pub fn main() -> ExitCode {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::start(binary(), dir.path(), &["a"], 3, CPUS, &[]);
@@ -131,6 +165,7 @@ pub fn main() -> ExitCode {
         }
         table.print_rows();
     }
+    compare_reads(&cluster, older.as_ref(), &mut table);
     of_replicated.print_rows();
     if table.floors_hold() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

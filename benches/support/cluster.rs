@@ -141,6 +141,11 @@ impl Cluster {
         runs.flatten().flat_map(|run| slot(&run[0])..=slot(&run[1])).collect()
     }
 
+    /// The CPU time of its nodes and its proxy so far.
+    pub fn cpu(&self) -> std::time::Duration {
+        self.nodes.iter().chain([&self.proxy]).map(Running::cpu).sum()
+    }
+
     /// A shard of `status`.
     pub fn shard(&self, name: &str) -> Option<Value> {
         self.status()?["shards"].as_array()?.iter().find(|shard| shard["name"] == name).cloned()

@@ -287,6 +287,11 @@ impl Action {
         let name = names[0];
         let text = |value: &u64| padded(*value, key);
         let one = |words: &[&str]| match script.filter(|_| self.waits_ms() == 0) {
+            // The proxy has to infer that this one only reads.
+            Some(script) if !self.is_write() && script.len().is_multiple_of(2) => {
+                let source = format!("return redis.call('{}', unpack(ARGV))", words[0]);
+                (command(&[&["EVAL", &source, "1", name], &words[1..]].concat()), 1)
+            }
             Some(script) => {
                 let eval = if self.is_write() { "EVAL" } else { "EVAL_RO" };
                 (command(&[&[eval, script, "1", name], words].concat()), 1)

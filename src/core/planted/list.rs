@@ -45,6 +45,16 @@ bugs! {
     GrownPageDropped,
     /// A command or transaction that reads several shards is delivered although a part of it is flagged.
     ChangedMgetDelivered,
+    /// A hosted read takes a shard's index when it sends that shard's part, not when its try begins.
+    HostIndexLate,
+    /// A hosted script may use keys that it has not declared.
+    HostedScriptStrays,
+    /// An `EVAL` that only reads is sent at its client's read level.
+    InferredReadWeak,
+    /// The read before an `XREAD BLOCK` is sent at its client's read level.
+    StreamTryWeak,
+    /// The read before an `XREAD BLOCK` is delivered although it has found nothing.
+    EmptyTryDelivered,
     /// A checked read that has followed its slot keeps the index of its first shard.
     MovedReadTrusted,
     /// A checked read gets its index when it is dispatched, not when it is accepted.

@@ -48,7 +48,7 @@ gates! {
         IDLE_TIMES_FROM,
         /// A proxy without `--order` keeps the order of every pipeline. Below this level, a rolling upgrade keeps its rate.
         ORDERED_BY_DEFAULT_FROM,
-        /// A read can ask whether its keys are unchanged since a log index, and a read over all keys can ask for a lull.
+        /// A read can ask whether its keys are unchanged since a log index, or bring copies of values. A read over all keys can ask for a lull.
         CHECKED_READS_FROM,
         /// Proxies send pipelines and commands over several shards in rounds.
         ROUNDS_FROM,

@@ -275,6 +275,11 @@ impl<B: BackendState> Client<B> {
         self.awaited -= 1;
     }
 
+    /// Whether it has disconnected, or is closed after its replies.
+    pub const fn is_leaving(&self) -> bool {
+        self.closing || self.hangup.is_some()
+    }
+
     pub const fn awaits_answer(&self) -> bool {
         self.awaited > 0
     }

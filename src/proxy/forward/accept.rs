@@ -3,7 +3,9 @@
 
 use super::all_keys::{self, AllKeys, COUNT_DEADLINE, checks_all_keys};
 use super::request::PendingKind;
+use super::stream_tries::try_as_read;
 use super::{RaftShards, Router};
+use crate::net::Moment;
 use crate::protocol::command::{CommandId, CommandSpec, Merge, Route, blocking_timeout, by_id};
 use crate::protocol::errors;
 use crate::protocol::internal::frame::ReadLevel;
@@ -86,26 +88,41 @@ impl Router {
             Ok(timeout) => timeout.map(|timeout| timeout.saturating_sub(waited)),
             Err(text) => return self.reject(id, text),
         };
-        let location = match self.find_destination(id, spec, args) {
-            Ok(Destination::Shard(location)) => location,
-            Ok(Destination::Coordinator(location)) => {
-                let request = self.prepare(id, spec, args.bytes(), None);
-                self.core.requests[request].shard = location.shard;
-                self.core.block(request);
-                let until = timeout.map(|timeout| self.core.env.now() + timeout);
-                let ending = (!spec.may_wait(args)).then_some(CancelHow::Timeout);
-                self.backend.wait_cross_shard(&mut self.core, request, until, ending);
+        let until = timeout.map(|timeout| self.core.env.now() + timeout);
+        let destination = match self.find_destination(id, spec, args) {
+            Ok(Destination::Shard(location)) if try_as_read(self, id, (spec, args), location, until) => {
                 return Acceptance::Accepted;
             }
+            Ok(destination) => destination,
             Err(acceptance) => return acceptance,
         };
         let request = self.prepare(id, spec, args.bytes(), None);
-        // Without keys the command can only fail, so there is nothing to wait for.
-        if location.slot.is_some() {
-            self.backend.wait_for(&mut self.core, id, request, timeout);
-        }
-        self.enqueue(request, location);
+        self.begin_wait(request, destination, until, (!spec.may_wait(args)).then_some(CancelHow::Timeout));
         Acceptance::Accepted
+    }
+
+    /// Blocks a client on a request that is in no queue. `ending` is set for a cross-shard request that must not wait.
+    pub(super) fn begin_wait(
+        &mut self,
+        request: RequestKey,
+        destination: Destination,
+        until: Option<Moment>,
+        ending: Option<CancelHow>,
+    ) {
+        match destination {
+            Destination::Shard(location) => {
+                // Without keys the command can only fail, so there is nothing to wait for.
+                if location.slot.is_some() {
+                    self.backend.wait_for(&mut self.core, request, until);
+                }
+                self.enqueue(request, location);
+            }
+            Destination::Coordinator(location) => {
+                self.core.requests[request].shard = location.shard;
+                self.core.block(request);
+                self.backend.wait_cross_shard(&mut self.core, request, until, ending);
+            }
+        }
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.

@@ -94,15 +94,9 @@ impl RaftClient {
 
 impl RaftShards {
     /// Blocks a client on a request that has not been dispatched yet.
-    pub(super) fn wait_for(
-        &mut self,
-        core: &mut Core,
-        client_id: ClientId,
-        request_key: RequestKey,
-        timeout: Option<Duration>,
-    ) {
+    pub(super) fn wait_for(&mut self, core: &mut Core, request_key: RequestKey, until: Option<Moment>) {
         core.block(request_key);
-        let until = timeout.map(|timeout| core.env.now() + timeout);
+        let client_id = core.requests[request_key].client;
         let id = next_write_id(core, client_id);
         let request = &mut core.requests[request_key];
         // Even `XREAD` waits through the log.

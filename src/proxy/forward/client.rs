@@ -4,6 +4,7 @@ use super::blocked::{Abandoned, Wait};
 use super::cross_shard_waits::CrossShardWait;
 use super::queue::RequestQueue;
 use super::read_order::Intake;
+use super::stream_tries::StreamTries;
 use crate::proxy::leaders::MemoryPoll;
 use crate::proxy::process::ShardIndex;
 use crate::topology::Slot;
@@ -30,6 +31,7 @@ pub struct RaftClient {
     pub wait: Option<Box<Wait>>,
     /// Its wait, while it is blocked on keys of several shards.
     pub wait_cross_shard: Option<Box<CrossShardWait>>,
+    pub stream_tries: StreamTries,
     /// Whether it may know of writes on a shard to which it has never sent a request.
     pub needs_strong_reads: bool,
     /// The number of outstanding cancel requests. One may outlive its wait.
@@ -43,7 +45,7 @@ pub struct RaftClient {
 }
 
 impl RaftClient {
-    pub const fn new(connected_at: u64) -> Self {
+    pub fn new(connected_at: u64) -> Self {
         Self {
             queues: Vec::new(),
             places: Vec::new(),
@@ -55,6 +57,7 @@ impl RaftClient {
             held: 0,
             wait: None,
             wait_cross_shard: None,
+            stream_tries: StreamTries::default(),
             needs_strong_reads: false,
             cancels: 0,
             sequence: 0,

@@ -29,6 +29,7 @@ pub mod rounds;
 mod sending;
 mod slow_followers;
 mod straying;
+mod stream_tries;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub use self::accept::split_if_refused;
 pub use self::all_keys::{AllKeys, checks_all_keys};
 pub use self::blocked::move_grant;
 pub use self::request::PendingKind;
+pub use self::stream_tries::block_if_empty;
 pub use self::write_ids::large_replies::LARGE_REPLY_BYTES;
 
 use std::time::Duration;

@@ -17,10 +17,10 @@ use crate::protocol::resp::request::Args;
 use crate::protocol::{errors, search};
 use crate::proxy::clients::{Acceptance, Recourse, RequestKey, charge_user};
 use crate::proxy::features::{Discovery, Messages, OtherProxies, Peers, PubSub, Searches, receive_index_list};
-use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, rounds, split_if_refused};
+use crate::proxy::forward::{LARGE_REPLY_BYTES, PendingKind, RaftShards, block_if_empty, rounds, split_if_refused};
 use crate::proxy::leaders::{Assembled, InputCursor, LinkError, NodeContext, Nodes, RoutingTable, Stage};
 use crate::proxy::process::{COPY_BYTES_MAX, ClientId, ClientView, Departure, NodeIndex, PortUsage, ReplyRoom};
-use crate::proxy::routing::{Merged, Router, ShardMap, TickRate};
+use crate::proxy::routing::{Merged, Router, ShardMap, TickRate, continue_read};
 use crate::topology::Level;
 use crate::topology::{Catalog, NodeName};
 
@@ -116,7 +116,7 @@ impl FeatureSet<RaftShards> for RaftFeatures {
     }
 
     fn takes_back(&mut self, router: &mut Router<RaftShards>, key: RequestKey, reply: &[u8]) -> bool {
-        split_if_refused(router, key, reply)
+        block_if_empty(router, key, reply) || split_if_refused(router, key, reply)
     }
 
     fn gather(&mut self, router: &mut Router<RaftShards>, parent: RequestKey) -> Option<Merged> {
@@ -125,6 +125,7 @@ impl FeatureSet<RaftShards> for RaftFeatures {
             self.searches.free_parts(parent);
         }
         let goes_on = router.continue_scan(parent)
+            || continue_read(router, parent)
             || router.continue_all_keys(parent)
             || self.searches.continue_search(router, parent);
         (!goes_on).then(|| router.finish_parts(parent))

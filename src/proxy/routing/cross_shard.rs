@@ -7,12 +7,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::backend::Backend;
-use super::order::reads::add_to_run;
+use super::order::reads::{add_to_run, prefer_run};
 use super::route::KeyLocation;
 use super::router::Router;
 use super::scatter::Scatter;
 use crate::planted::{self, Bug};
-use crate::protocol::command::{CommandSpec, Merge};
+use crate::protocol::command::{CommandSpec, Merge, Route};
 use crate::protocol::errors;
 use crate::protocol::reports::transactions::CROSS_SHARD_CURES;
 use crate::protocol::resp::request::{Args, write_array};
@@ -51,6 +51,9 @@ impl<B: Backend> Router<B> {
         let selection = self.selection(id);
         match self.backend.locate(spec, args, selection) {
             Err(Misplaced::SeveralShards) if B::COORDINATES => {
+                if spec.route == Route::OneShard && spec.reads_named_keys(args) {
+                    prefer_run(self, id)?;
+                }
                 let first = spec.slots(args, selection).next();
                 self.find_coordinator(id, first)?.ok_or_else(|| self.handle_unrouted(id, spec, args))
             }

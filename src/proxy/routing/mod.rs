@@ -27,7 +27,7 @@ pub use self::cross_shard::{Destination, advise_once, count_stray};
 pub use self::order::atomic::{calls_for_split, make_parent, resend_in_parts};
 pub use self::order::batch::end_round;
 pub use self::order::messages::{lane_of, slot_of};
-pub use self::order::reads::{hold_reply, next_reply};
+pub use self::order::reads::{continue_read, hold_reply, next_reply, prefer_run};
 pub use self::order::staging::{Omission, measure_for};
 pub use self::order::{PipelineOrder, wants_key_counts};
 pub use self::replies::Merged;

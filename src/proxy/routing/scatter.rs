@@ -4,6 +4,7 @@
 
 use std::io::Write;
 
+use super::order::reads::Steps;
 use super::route::KeyLocation;
 use super::scan::Scan;
 use crate::protocol::command::{CommandSpec, Merge};
@@ -14,7 +15,7 @@ use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{array, integer, is_error, is_null, reply_end};
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{ReplyPlan, RequestKey};
-use crate::proxy::process::ShardIndex;
+use crate::proxy::process::{Callee, ShardIndex};
 use crate::topology::{Database, ShardName, Slot};
 
 /// The state of a request whose parts are in flight.
@@ -36,6 +37,8 @@ pub struct Scatter {
     pub watched: Vec<Box<[u8]>>,
     /// For `SCAN`: the call whose pages the parts are.
     pub scan: Option<Box<Scan>>,
+    /// For a checked read that cannot be split: what follows its parts.
+    pub steps: Option<Box<Steps>>,
     /// For a transaction that only reads: how the reply to each command is merged, and from how many of the parts.
     pub commands: Vec<(Self, usize)>,
 }
@@ -53,6 +56,7 @@ impl Scatter {
             queued_in: None,
             watched: Vec::new(),
             scan: None,
+            steps: None,
             commands: Vec::new(),
         }
     }
@@ -60,6 +64,11 @@ impl Scatter {
     /// Whether a part may fail without failing a client's request. `INFO` succeeds without the key counts of a shard.
     pub const fn tolerates_errors(&self) -> bool {
         self.info
+    }
+
+    /// For a hosted read, the script that it calls, if any.
+    pub fn hosted_callee(&self) -> Option<&Callee> {
+        if let Steps::Hosted(hosted) = self.steps.as_deref()? { hosted.callee.as_deref() } else { None }
     }
 
     /// Registers another outstanding part.

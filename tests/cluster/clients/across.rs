@@ -40,7 +40,7 @@ fn writes_that_cross_shards_get_both_cures_in_the_log_and_in_status() {
         }
         calls.exec(client).unwrap();
     };
-    call_often("return redis.call('EXISTS', KEYS[1], KEYS[2])");
+    call_often("return redis.call('EXISTS', KEYS[1], KEYS[2]) + #redis.call('TIME')");
     assert_eq!(hint(), None, "reads do not count");
     call_often("return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])");
     let names_cures = |line: &str| line.contains("whole database") && line.contains("hash tag");
@@ -149,4 +149,42 @@ fn the_locks_of_a_lost_shard_are_shown_and_ended() {
         released.contains("may still have locks: b").then_some(()).ok_or(released)
     });
     cluster.abandon();
+}
+
+#[test]
+fn reads_over_several_shards_of_scripts_and_of_waiting_entries_stay_out_of_the_log() {
+    let cluster = Cluster::start_patient(2, &[&[1], &[2]], &[]);
+    let [a, b] = ["a", "b"].map(|shard| format!("{{{}}}", key_of(&cluster, shard)));
+    let client = &mut cluster.connect();
+    for (tag, first) in [(&a, 0), (&b, 10)] {
+        for (name, count) in [("short", 20), ("long", 20_000)] {
+            cmd("SADD").arg(format!("{tag}{name}")).arg(Vec::from_iter(first..first + count)).exec(client).unwrap();
+        }
+        cmd("PFADD").arg(format!("{tag}log")).arg(Vec::from_iter(first..first + 20)).exec(client).unwrap();
+        ask::<()>(client, &format!("XADD {tag}stream 1-1 f v"));
+    }
+    let applied = || ["a", "b"].map(|shard| cluster.shard(shard)["replicas"][0]["applied"].as_u64().unwrap());
+    let before = applied();
+    const ROUNDS: u64 = 50;
+    for _ in 0..ROUNDS {
+        assert_eq!(ask::<Vec<u32>>(client, &format!("SINTER {a}short {b}short")).len(), 10);
+        for (names, count) in [(["short", "long"], 10), (["long", "short"], 20), (["long", "long"], 19_990)] {
+            assert_eq!(ask::<u32>(client, &format!("SINTERCARD 2 {a}{} {b}{}", names[0], names[1])), count);
+        }
+        assert_eq!(ask::<u32>(client, &format!("PFCOUNT {a}log {b}log")), 30);
+        assert_eq!(ask::<Vec<redis::Value>>(client, &format!("XREAD STREAMS {a}stream {b}stream 0 0")).len(), 2);
+        assert_eq!(ask::<Vec<redis::Value>>(client, &format!("XREAD BLOCK 0 STREAMS {a}stream 0")).len(), 1);
+        for (name, other) in [("EVAL_RO", &b), ("EVAL", &b), ("EVAL", &a)] {
+            let source = "return(redis.call('SCARD',KEYS[1])+redis.call('SCARD',KEYS[2]))";
+            assert_eq!(ask::<u32>(client, &format!("{name} {source} 2 {a}short {other}long")), 20_020);
+        }
+    }
+    // The script's source and the shards' clocks take a few entries.
+    let logged: u64 = applied().iter().zip(before).map(|(now, before)| now - before).sum();
+    assert!(logged < ROUNDS / 2, "{logged} entries");
+    for line in [format!("READ.COPY {a}short 100"), format!("READ.HOST x y {a}short")] {
+        let words = Vec::from_iter(line.split(' '));
+        assert!(cmd(words[0]).arg(&words[1..]).exec(client).unwrap_err().to_string().contains("unknown command"));
+    }
+    cluster.end();
 }

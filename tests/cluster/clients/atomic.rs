@@ -56,6 +56,37 @@ fn commands_over_several_shards_are_never_seen_in_part() {
 }
 
 #[test]
+fn reads_that_combine_several_shards_show_one_state() {
+    let cluster = Cluster::start_patient(1, &[&[1], &[1], &[1]], &[]);
+    let mut reader = cluster.connect();
+    let streams = || Vec::from_iter(keys().iter().map(|key| format!("{key}:stream")));
+    let replace = |connection: &mut Connection, number: usize| {
+        let mut transaction = redis::pipe();
+        for key in keys() {
+            transaction.del(&key).sadd(&key, number).cmd("XADD").arg(format!("{key}:stream"));
+            transaction.arg(&["MAXLEN", "1", "*", "number"]).arg(number);
+        }
+        transaction.atomic().exec(connection).unwrap();
+        // This makes the reads alternate between meeting a transaction and meeting none.
+        (0..number % 20).for_each(|_| _ = connection.exists::<_, bool>("other").unwrap());
+    };
+    replace(&mut reader, 0);
+    beside(&cluster, &[replace], || {
+        for _ in 0..ROUNDS {
+            assert_eq!(reader.sunion::<_, Vec<usize>>(keys()).unwrap().len(), 1);
+            let source = "return #redis.call('SUNION', unpack(KEYS))";
+            assert_eq!(redis::cmd("EVAL").arg(source).arg(keys().len()).arg(keys()).query(&mut reader), Ok(1));
+            type Entries = Vec<(String, Vec<String>)>;
+            let mut read = redis::cmd("XREAD");
+            read.arg("STREAMS").arg(streams()).arg(vec![0; keys().len()]);
+            let found: Vec<(String, Entries)> = read.query(&mut reader).unwrap();
+            assert!(found.iter().all(|(_, entries)| entries[0].1 == found[0].1[0].1), "{found:?}");
+        }
+    });
+    cluster.end();
+}
+
+#[test]
 fn reads_over_all_keys_show_no_half_of_a_transaction_and_none_starves() {
     let cluster = Cluster::start_patient(1, &[&[1], &[1], &[1]], &[]);
     let mut reader = cluster.connect();

@@ -26,11 +26,13 @@ enum Role {
     Producer,
     Consumer,
     Follower,
+    /// It reads every entry, by the ID of the last one that it got.
+    Reader,
 }
 
-const ROLES: [Role; 7] = {
+const ROLES: [Role; 8] = {
     use Role::*;
-    [Producer, Producer, Consumer, Consumer, Follower, Follower, Follower]
+    [Producer, Producer, Consumer, Consumer, Follower, Follower, Follower, Reader]
 };
 
 /// An entry's id, and the number of the `XADD` that made it.
@@ -65,6 +67,8 @@ struct Connection {
     asked: Option<Asked>,
     has_group: bool,
     unacknowledged: Vec<String>,
+    /// What its `XREAD`s have returned.
+    read: Vec<Entry>,
 }
 
 #[derive(Default)]
@@ -129,6 +133,11 @@ impl Consumers {
                 let mark = format!("{key}:{}", self.marks);
                 (format!("XREAD BLOCK 0 STREAMS {key} {mark} $ $"), Asked::Next { mark, next: None })
             }
+            (None, Role::Reader) => {
+                let (ms, sequence) = connection.read.last().map_or((0, 0), |entry| entry.0);
+                let asked = Asked::Next { mark: String::new(), next: Some(connection.read.len()) };
+                (format!("XREAD COUNT 3 BLOCK 0 STREAMS {key} {ms}-{sequence}"), asked)
+            }
         };
         world.tell(|| format!("client {client} says {line}"));
         world.send_bytes(connection.stream, 0, command(&line.split(' ').collect::<Vec<_>>()));
@@ -175,7 +184,12 @@ impl Consumers {
                 self.unsure.remove(&connection.name());
                 self.delivered.entry(connection.name()).or_default().extend(entries);
             }
-            (Asked::Next { next, .. }, Answer::Value(reply)) => self.followed.push((next, entries_read(&reply))),
+            (Asked::Next { next, .. }, Answer::Value(reply)) => {
+                let entries = entries_read(&reply);
+                assert!(!entries.is_empty(), "a read without a timeout has returned nothing");
+                connection.read.extend(&entries);
+                self.followed.push((next, entries));
+            }
         }
     }
 

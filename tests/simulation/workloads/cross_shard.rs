@@ -82,7 +82,7 @@ pub fn requests(action: &Action, key: &Key, (level, session): (Level, u64), rand
             together(lines.iter().map(|line| words(line)).collect(), random)
         }
         Action::Bank(Bank::Read) => {
-            together(vec![words(&format!("MGET {a} {b} {c}")), words(&format!("LRANGE {log} 0 -1"))], random)
+            read_together(vec![words(&format!("MGET {a} {b} {c}")), words(&format!("LRANGE {log} 0 -1"))], random)
         }
         Action::Set(Set::Add(value)) => one(format!("{} {a} {value}", if is_of_lists { "RPUSH" } else { "SADD" })),
         Action::Set(Set::Remove(value)) => {
@@ -90,7 +90,9 @@ pub fn requests(action: &Action, key: &Key, (level, session): (Level, u64), rand
                 |part| if is_of_lists { format!("LREM {part} 0 {value}") } else { format!("SREM {part} {value}") };
             together(of_each(&line, RING), random)
         }
-        Action::Set(Set::Read) if is_of_lists => together(of_each(&|it| format!("LRANGE {it} 0 -1"), RING), random),
+        Action::Set(Set::Read) if is_of_lists => {
+            read_together(of_each(&|it| format!("LRANGE {it} 0 -1"), RING), random)
+        }
         Action::Set(Set::Read) => one(format!("SUNION {a} {b} {c}")),
         Action::Queue(Queue::Take) if random.per_mille(500) => one(format!("LMOVE {a} {c} LEFT RIGHT")),
         Action::Queue(Queue::Take) => one(format!("LMPOP 2 {b} {a} LEFT")),
@@ -135,6 +137,17 @@ fn together(commands: Vec<Words>, random: &mut Random) -> (Vec<u8>, usize) {
     call.extend(commands.iter().take(declared).map(|words| words[1].clone()));
     call.extend(commands.iter().map(|words| words.join(" ")));
     (bytes_of(&call), 1)
+}
+
+/// The same for reads, which may also be a read-only script that declares all their keys, or all but the first.
+fn read_together(commands: Vec<Words>, random: &mut Random) -> (Vec<u8>, usize) {
+    if random.per_mille(600) {
+        return together(commands, random);
+    }
+    let omitted = usize::from(random.per_mille(200));
+    let keys = Vec::from_iter(commands.iter().flatten().filter(|word| word.starts_with('{')).skip(omitted).cloned());
+    let lines = Vec::from_iter(commands.iter().map(|words| words.join(" ")));
+    (bytes_of(&[vec!["EVAL_RO".to_owned(), SCRIPT.to_owned(), keys.len().to_string()], keys, lines].concat()), 1)
 }
 
 /// What the answer would be for one plain key.

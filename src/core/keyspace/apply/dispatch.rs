@@ -31,7 +31,7 @@ const FAMILIES: &[&[Commands]] = &[
     streams::COMMANDS,
     strings::COMMANDS,
     tasks::COMMANDS,
-    &[transaction::COMMANDS],
+    &[transaction::COMMANDS, crate::keyspace::txn::hosted_read::COMMANDS],
 ];
 
 /// Handlers by command number, with `None` for commands that shards do not execute. Subcommands use their parent's handler.

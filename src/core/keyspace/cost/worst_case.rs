@@ -11,7 +11,8 @@ use crate::keyspace::commands::arguments::index_range;
 use crate::keyspace::commands::{bloom, geo, json, sorted_sets, streams};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::{Bloom, Collection, Json, List, SortedSet, Stream, Value};
-use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost, Work};
+use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Cost, Route, Work};
+use crate::protocol::internal::hosted::{Hosted, copy_limit};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::Database;
@@ -96,6 +97,8 @@ pub fn of_command(store: &Store, database: Database, spec: &CommandSpec, args: A
         }
         Cost::Documents => Some(json::worst_steps(spec, args, |at| command.value(at).and_then(Json::of))),
         Cost::Filters => Some(command.items() * command.item_steps()),
+        Cost::Copies => Some(command.copies()),
+        Cost::Hosts => command.hosts(),
         Cost::Prepaid => return store.price_in_advance(database, spec, args),
         Cost::Priced => return prices::of_command(store, database, spec, args),
     };
@@ -141,6 +144,22 @@ impl<'a> Command<'a> {
     /// The last value of an option. An invalid request may have none.
     fn option(self, word: &str) -> Option<usize> {
         (2..self.args.len()).rfind(|at| self.args.is(at - 1, word))
+    }
+
+    fn copies(self) -> u64 {
+        let bytes_max = copy_limit(self.args);
+        self.values().flatten().map(|value| value.heap_bytes().min(bytes_max) as u64 / ITEM_STEPS).sum()
+    }
+
+    fn hosts(self) -> Option<u64> {
+        let (Self { store, database, .. }, mut spans) = (self, Vec::new());
+        let Hosted { spec, args, guests } = Hosted::of(self.args, &mut spans)?;
+        if spec.route == Route::Script {
+            // A slow script is left to a coordinator.
+            return Some(guests.len() as u64 * ITEM_STEPS);
+        }
+        let hosting = of_hosting(store, database, spec, args, guests.len() as u64);
+        Some(of_command(store, database, spec, args).saturating_add(hosting))
     }
 
     fn bits(self) -> Option<u64> {

@@ -162,6 +162,8 @@ pub struct RemoteRun<'a> {
     pub date_us: u64,
     /// Set while the run repeats an earlier one or speculates, so that `redis.log` writes nothing.
     pub is_muted: &'a Cell<bool>,
+    /// After this many steps, it is stopped as [missed](ScriptStop::Missed).
+    pub steps_in_place: Option<u64>,
 }
 
 /// A keyspace's scripting state, both replicated and local.
@@ -344,7 +346,7 @@ impl Keyspace {
     /// Runs a call without accessing local keys. `shards` appends each command's reply, or reports that it is not yet available.
     pub(super) fn run_remotely<'a>(
         &'a self,
-        RemoteRun { head, source, at, seed, date_us, is_muted }: RemoteRun<'a>,
+        RemoteRun { head, source, at, seed, date_us, is_muted, steps_in_place }: RemoteRun<'a>,
         args: Args<'_>,
         steps_left: &mut u64,
         shards: &'a mut RemoteCall<'a>,
@@ -362,7 +364,7 @@ impl Keyspace {
         (host.time_us, host.is_muted) = (Some(date_us), Some(is_muted));
         let allowed = budget.left(limit).min(*steps_left);
         let mut left = allowed;
-        let ran = run(host, &code, args, &mut left, None, out);
+        let ran = run(host, &code, args, &mut left, steps_in_place, out);
         *steps_left -= allowed - left;
         ran
     }

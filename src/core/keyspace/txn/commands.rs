@@ -19,7 +19,9 @@ use crate::keyspace::call::ErrorReply;
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, Taking};
 use crate::protocol::errors;
 use crate::protocol::internal::pubsub::LoggedMessage;
-use crate::protocol::internal::txn::{Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing};
+use crate::protocol::internal::txn::{
+    HEAD_OF_ONE, Operation, OperationAnswer, TRAVEL_BYTES_MAX, for_one_key, is_nothing, merge_streams,
+};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::reply_scan::{bulk, integer, is_error, is_null};
 use crate::protocol::resp::request::{Args, parse_array, request_of};
@@ -32,8 +34,6 @@ pub(super) const SHORT_BYTES_MAX: u32 = 16 << 10;
 const UNPREPARED_BYTES_MAX: usize = 256 << 10;
 /// The size of the plain `SET`s that a part commits without preparing them. Its leader does not count so small a growth in advance.
 const UNPREPARED_SETS_BYTES_MAX: usize = 16 << 10;
-/// The length of the RESP header of a one-element array or map.
-const HEAD_OF_ONE: usize = 4;
 const OK: &[u8] = b"+OK\r\n";
 
 /// A command's reply, which may still depend on outstanding answers from participants.
@@ -74,19 +74,18 @@ impl PendingReply {
                 each.iter().map(|asked| parts.reply(*asked)).collect::<Result<_, _>>()?
             }
         };
+        if let Self::Streams(resp3, _) = self {
+            merge_streams(&each, *resp3, out);
+            return Ok(());
+        }
         let mut writer = ReplyWriter::new(out, false);
         let found =
             each.iter().filter(|reply| !is_null(reply)).map(|reply| reply.get(HEAD_OF_ONE..).unwrap_or_default());
         match (self, each.iter().find(|reply| is_error(reply))) {
             (_, Some(error)) => writer.raw(error),
             (Self::Merged(Merge::Sum, _), _) => writer.integer(each.iter().filter_map(|reply| integer(reply)).sum()),
-            (Self::Merged(Merge::Interleave, _) | Self::Streams(..), _) if found.clone().next().is_some() => {
-                if matches!(self, Self::Streams(true, _)) {
-                    writer.set_resp3(true);
-                    writer.map(found.clone().count());
-                } else {
-                    writer.array(found.clone().count());
-                }
+            (Self::Merged(Merge::Interleave, _), _) if found.clone().next().is_some() => {
+                writer.array(found.clone().count());
                 found.for_each(|element| writer.raw(element));
             }
             _ => writer.raw(each[0]),

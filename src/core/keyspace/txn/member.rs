@@ -412,6 +412,7 @@ impl Member {
             seed: Random::new(self.start.seed ^ at.scripts).next(),
             date_us: self.start.date_us + at.scripts,
             is_muted,
+            steps_in_place: None,
         };
         let ran = keyspace.run_remotely(remote, args, &mut at.steps_left, &mut shards, out);
         run.parts.set_script(None);

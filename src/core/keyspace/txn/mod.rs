@@ -7,7 +7,7 @@
 //! The other submodules run on leaders and hold no replicated state. `execution` runs each `member` of a group as [operations](Operation)
 //! on `parts`, with `prediction` for missing answers. `commands` translates each command into operations, `scratch` holds a participant's
 //! prepared state, `lent` copies values between slots, `reduction` shrinks them first, and `local_read` runs `PFCOUNT`
-//! on them at the coordinator. `rounds` is replicated too: its parts share the lock numbers.
+//! on them at the coordinator. `rounds` is replicated too: its parts share the lock numbers. `hosted_read` uses such copies without locks.
 //!
 //! Invariants: `closed` contains exactly the locked slots; locked slots are owned; lock numbers strictly increase.
 
@@ -19,6 +19,9 @@ mod commands;
 mod execution;
 mod expiries;
 mod group;
+pub(super) mod hosted_read;
+#[cfg(test)]
+mod hosted_read_tests;
 #[cfg(test)]
 mod last_transaction_tests;
 mod lent;

@@ -82,6 +82,10 @@ pub enum Cost {
     Documents,
     /// It tests the bits of a Bloom filter.
     Filters,
+    /// It serializes values up to a size that the request names.
+    Copies,
+    /// It rebuilds values, and runs another request on them.
+    Hosts,
     /// What a script pays in advance covers it.
     Prepaid,
     /// The price of feature level 1 covers it.

@@ -70,6 +70,11 @@ impl CommandId {
     /// The write that an `mg` may trigger.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const McWin: Self = Self::named("mc.win");
+    /// The two steps of a [hosted read](crate::protocol::internal::hosted).
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ReadCopy: Self = Self::named("read.copy");
+    #[allow(non_upper_case_globals, reason = "as the names below")]
+    pub const ReadHost: Self = Self::named("read.host");
     /// The shared ID of all commands that only Redis servers implement.
     #[allow(non_upper_case_globals, reason = "as the names below")]
     pub const Foreign: Self = Self(0);

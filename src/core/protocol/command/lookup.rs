@@ -1,9 +1,9 @@
 //! Command lookup by name. The hash table needs no allocation, one multiplication and one comparison.
 
-use super::table::COMMANDS;
 use super::table::foreign::FOREIGN;
 use super::table::keys::SWAPDB_WITHOUT_SHARD;
 use super::table::scripting::FLUSH_WITHOUT_FUNCTIONS;
+use super::table::{COMMANDS, INTERNAL};
 use super::{CommandGroup, CommandId, CommandSpec, unsupported};
 use crate::protocol::errors;
 use crate::protocol::resp::reply::ReplyWriter;
@@ -36,9 +36,9 @@ impl CommandError {
     }
 }
 
-/// All commands; subcommands are inside them.
+/// All commands that clients can call. Subcommands are inside them.
 pub fn all() -> impl ExactSizeIterator<Item = &'static CommandSpec> {
-    COMMANDS.iter()
+    COMMANDS[..COMMANDS.len() - INTERNAL.len()].iter()
 }
 
 /// The command with this ID, unless it is a foreign one.
@@ -79,7 +79,7 @@ fn lookup_long(name: &[u8]) -> Option<&'static CommandSpec> {
 /// The command or subcommand with this full name, such as `config|get`.
 pub fn lookup_full(name: &[u8]) -> Option<&'static CommandSpec> {
     match memchr::memchr(b'|', name) {
-        None => lookup(name),
+        None => lookup(name).filter(|spec| !spec.is_internal()),
         Some(bar) => lookup(&name[..bar]).filter(|spec| !spec.subcommands.is_empty())?.subcommand(&name[bar + 1..]),
     }
 }
@@ -136,7 +136,7 @@ pub fn resolve_with_foreign(args: Args<'_>) -> Result<&'static CommandSpec, Comm
         Some(spec) if is_left_to_servers(spec.id) || spec.is_of_queues() || spec.id == CommandId::SwapDb => {
             resolve_at(args, Level::FIRST)
         }
-        Some(spec) if spec.is_of_modules() => Err(CommandError::UnknownCommand),
+        Some(spec) if spec.is_of_modules() || spec.is_internal() => Err(CommandError::UnknownCommand),
         Some(spec) => checked(spec, args),
         None => checked(lookup_foreign(args.name()).ok_or(CommandError::UnknownCommand)?, args),
     }

@@ -253,6 +253,19 @@ impl CommandSpec {
         }
     }
 
+    /// Whether the reply to a request depends only on the keys that it names.
+    #[inline]
+    pub fn reads_named_keys(&self, args: Args<'_>) -> bool {
+        matches!(self.route, Route::OneShard | Route::Split(Merge::Interleave | Merge::Sum))
+            && self.flags.has(Flag::Read)
+            && !self.is_write()
+            && !self.is_sort()
+            && !self.is_of_queues()
+            && !self.may_wait(args)
+            && self.id != CommandId::Watch
+            && self.key_positions(args).next().is_some()
+    }
+
     /// Where the keys are in a request, in order. Positions are never past the end.
     pub const fn key_positions<'a>(&self, args: Args<'a>) -> KeyPositions<'a> {
         KeyPositions::new(self.keys, args)

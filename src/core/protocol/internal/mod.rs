@@ -6,6 +6,7 @@ pub mod control;
 pub mod coverage;
 pub mod export;
 pub mod frame;
+pub mod hosted;
 pub mod identity;
 pub mod key_locks;
 pub mod lull;

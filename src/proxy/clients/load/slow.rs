@@ -73,6 +73,14 @@ impl<B: BackendState> Core<B> {
         let named;
         let bytes = match &request.answer {
             Answer::Part(parent) if is_internal(&self.requests[*parent]) => return,
+            // A hosted read is timed at its last step, and shown as its client sent it.
+            Answer::Part(_) if request.command.id() == CommandId::ReadCopy => return,
+            Answer::Part(parent) if request.command.id() == CommandId::ReadHost => {
+                let whole = &self.requests[*parent];
+                let callee = if let Answer::Scatter(scatter) = &whole.answer { scatter.hosted_callee() } else { None };
+                named = callee.and_then(|it| as_named(whole.command.id(), it, whole.body())).unwrap_or_default();
+                if callee.is_some() { &named } else { whole.body() }
+            }
             // A transaction's commands are timed as a whole.
             Answer::Exec(_) => EXEC,
             Answer::Script(ScriptAnswer::Lookup | ScriptAnswer::Offers) | Answer::Batch(_) => return,

@@ -2,18 +2,23 @@
 //!
 //! A call without keys goes to the slot that its SHA would have as a key. If the first key that it accesses is on another shard, it has had
 //! no effect, and is forwarded there, once. To preserve request order, it is its client's only request in flight.
+//!
+//! A call that provably only reads is sent as a `strong` read, although its client has not said so. Nodes refuse a write there, so a wrong
+//! proof would give an error, and not a divergence.
 
 use std::sync::Arc;
 
 use super::{NotSent, Scripts};
+use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag};
 use crate::protocol::errors;
+use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha, is_publish};
 use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
-use crate::proxy::routing::{Backend, Destination, Router, advise_once};
+use crate::proxy::routing::{Backend, Destination, Router, advise_once, prefer_run};
 use crate::topology::gates::LOGGED_MESSAGES_FROM;
 use crate::topology::{Database, Slot};
 
@@ -30,6 +35,15 @@ enum Forecast {
     Stays,
     MayStray,
     Strays,
+}
+
+/// What is known about a call before it is sent.
+#[derive(Clone, Copy)]
+struct Expectation {
+    forecast: Forecast,
+    may_publish: bool,
+    /// Whether it is read-only by its proof alone, so that it keeps the guarantees of a write.
+    is_inferred_read: bool,
 }
 
 impl Scripts {
@@ -59,9 +73,16 @@ impl Scripts {
             return Err("ERR Can not execute a script with write flag using *_ro command.".into());
         }
         let client = &router.core.clients[id];
-        let read_only =
-            must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
         let (database, in_multi) = (router.next_selection(id).database, client.session.in_multi());
+        let analysis = callee.analysis();
+        let is_declared_read =
+            must_only_read || flags.has(ScriptFlags::NO_WRITES) || client.session.role() == PortRole::Replica;
+        let is_inferred_read = B::COORDINATES
+            && analysis.only_reads
+            && !is_declared_read
+            && !in_multi
+            && !flags.has(ScriptFlags::DECLARED);
+        let read_only = is_declared_read || is_inferred_read;
         let is_unplaced = key_count == 0 && !database.is_whole();
         let may_omit = client
             .session
@@ -70,7 +91,6 @@ impl Scripts {
             .is_none_or(|transaction| transaction.scripts.omitted_bytes + callee.source.len() <= OMITTED_BYTES_MAX);
         let has_source = is_given || !may_omit || callee.source.len() <= SHORT_SOURCE_BYTES_MAX;
         let user = client.session.seat().filter(|_| client.session.is_checked()).map(|seat| Arc::clone(&seat.user));
-        let analysis = callee.analysis();
         // Redisson passes the command's name as an argument.
         let may_publish = !read_only && (analysis.mentions_publish || args.from(3).any(is_publish));
         let asks_for_counts =
@@ -100,7 +120,8 @@ impl Scripts {
             source: has_source.then_some(&callee.source),
         };
         if !in_multi {
-            return Ok(self.send_call(router, id, spec, args, (&head, forecast, may_publish), &callee));
+            let expected = Expectation { forecast, may_publish, is_inferred_read };
+            return Ok(self.send_call(router, id, spec, args, (head, expected), &callee));
         }
         let scripts = &mut router.core.clients[id].session.transaction_mut().scripts;
         scripts.may_stray |= may_stray;
@@ -141,17 +162,17 @@ impl Scripts {
         Ok(function.ok_or(NO_FUNCTION)?)
     }
 
-    fn send_call<B: Backend>(
+    fn send_call<'a, B: Backend>(
         &mut self,
         router: &mut Router<B>,
         id: ClientId,
         spec: &CommandSpec,
         args: Args<'_>,
-        (head, forecast, may_publish): (&CallHead<'_>, Forecast, bool),
-        callee: &Arc<Callee>,
+        (mut head, Expectation { forecast, may_publish, is_inferred_read }): (CallHead<'a>, Expectation),
+        callee: &'a Arc<Callee>,
     ) -> Acceptance {
         let core = &mut router.core;
-        if core.pause.holds(core.env.now(), || !head.read_only) {
+        if core.pause.holds(core.env.now(), || !head.read_only || is_inferred_read) {
             return core.clients.hold_for_pause(id, core.env.stats());
         }
         if head.may_move && core.clients.wait_for_replies(id) {
@@ -170,7 +191,13 @@ impl Scripts {
                 coordinator.unwrap_or(Destination::Shard(location))
             }
             Ok(destination @ Destination::Coordinator(..)) => {
-                advise_once(callee, "declares keys in several shards");
+                // A trace or a list of keys belongs to one run of the script, and a checked read may need several.
+                let may_host = head.read_only && !head.is_traced && !head.reports_reads;
+                match if may_host { prefer_run(router, id) } else { Ok(false) } {
+                    Ok(true) => head.source = Some(&callee.source),
+                    Ok(false) => advise_once(callee, "declares keys in several shards"),
+                    Err(acceptance) => return acceptance,
+                }
                 destination
             }
             Ok(destination) => destination,
@@ -184,6 +211,9 @@ impl Scripts {
         let request_key = router.allocate_request(id, spec, args.bytes().len());
         router.core.requests[request_key].set_write(!head.read_only);
         let request = &mut router.core.requests[request_key];
+        if is_inferred_read && !planted::is(Bug::InferredReadWeak) {
+            request.require_level(ReadLevel::Strong);
+        }
         let mut call = std::mem::take(&mut request.bytes);
         head.write(args, &mut call);
         request.fill_with(call);

@@ -393,3 +393,76 @@ fn a_wait_ends_in_time_though_its_slot_has_gone_and_come_back() {
     let (wait, cancel) = (w.take(0), w.take(0));
     assert_eq!((wait.identity(), cancel.cancels()), (got.identity(), Some(CancelHow::Timeout)));
 }
+
+const NO_ENTRIES: &str = "*-1\r\n";
+
+/// Sends an `XREAD BLOCK`, and returns the request that a node got for it.
+fn follow(w: &mut World, client: ClientId, after: &str) -> (usize, Got) {
+    w.send(client, &["XREAD", "BLOCK", "500", "STREAMS", &key_of(0, 1), after]);
+    let node = w.only();
+    (node, w.take(node))
+}
+
+#[test]
+fn a_stream_read_uses_the_log_only_to_wait() {
+    let mut w = World::new();
+    let c = w.client();
+    w.level(c, ReadLevel::Any);
+    let (node, read) = follow(&mut w, c, "1-1");
+    assert!(!read.is_write() && read.head.level == ReadLevel::Strong, "{read:?}");
+    w.reply(node, &read, 20, POPPED);
+    assert_eq!(w.read(c), POPPED);
+
+    let (node, read) = follow(&mut w, c, "1-2");
+    w.send(c, &["PING"]);
+    w.tick(200);
+    w.reply(node, &read, 20, NO_ENTRIES);
+    let wait = w.take(0);
+    assert!(wait.blocks() && w.read(c).is_empty());
+    w.tick(300);
+    let cancel = w.take(0);
+    assert!(is_cancel(&cancel, CancelHow::Timeout), "the try counts toward the timeout");
+    w.reply(0, &cancel, 30, "");
+    w.reply(0, &wait, 30, NO_ENTRIES);
+    assert_eq!(w.read(c), format!("{NO_ENTRIES}+PONG\r\n"));
+    w.nothing_left();
+}
+
+#[test]
+fn a_stream_read_is_rarely_tried_if_it_keeps_finding_nothing_and_never_without_an_id() {
+    for (after, expected) in [("1-1", &[0, 2, 6, 14, 22][..]), ("$", &[]), ("+", &[])] {
+        let mut w = World::new();
+        let (c, mut tried) = (w.client(), Vec::new());
+        for number in 0..24 {
+            let (node, mut got) = follow(&mut w, c, after);
+            if !got.blocks() {
+                tried.push(number);
+                w.reply(node, &got, 20, NO_ENTRIES);
+                got = w.take(0);
+            }
+            w.reply(0, &got, 20, POPPED);
+            assert_eq!(w.read(c), POPPED);
+        }
+        assert_eq!(tried, expected);
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn a_client_that_leaves_during_a_try_does_not_wait_and_nothing_behind_it_runs() {
+    for is_broken in [false, true] {
+        let mut w = World::new();
+        let c = w.client();
+        let (node, read) = follow(&mut w, c, "1-1");
+        w.send(c, &["DEL", &key_of(0, 1)]);
+        if is_broken {
+            w.frontend.client_broke(c)
+        } else {
+            w.frontend.client_ended(c)
+        }
+        w.reply(node, &read, 20, NO_ENTRIES);
+        w.tick(1);
+        assert!(w.nodes.iter().all(|node| node.got.is_empty()));
+        w.nothing_left();
+    }
+}

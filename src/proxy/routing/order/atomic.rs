@@ -3,8 +3,7 @@
 //! Within one shard, such a command is sent whole. Across shards, a write goes to a coordinator, and a read is checked first.
 //! Only a command that a coordinator cannot execute is still split.
 
-use super::Stage;
-use super::reads::{joins_run, may_check_reads};
+use super::reads::{may_check_reads, prefer_run};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandSpec, Flag, Merge, command_of};
 use crate::protocol::errors;
@@ -66,14 +65,9 @@ pub fn prefer_check<B: Backend>(
     let is_cross_shard = !spec.is_write()
         && may_check_reads(router, id)
         && matches!(router.backend.locate(spec, args, router.selection(id)), Err(Misplaced::SeveralShards));
-    if !is_cross_shard {
-        return Ok(());
+    if is_cross_shard {
+        prefer_run(router, id)?;
     }
-    if router.core.clients.wait_for_replies(id) {
-        return Err(Acceptance::Later);
-    }
-    router.core.clients[id].order.stage = Stage::Reading;
-    joins_run(router, id, spec, args);
     Ok(())
 }
 

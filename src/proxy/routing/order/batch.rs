@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::Stage;
 use super::atomic::resend_in_parts;
-use super::reads::{begin_read_only, reads_named_keys};
+use super::reads::begin_read_only;
 use super::staging::{Omission, Sequel, Staging, WINDOW_MAX, may_stage};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, by_id};
@@ -184,7 +184,7 @@ const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
 pub(super) fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_route = match spec.route {
         Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
-        Route::Split(_) => spec.is_write() || args.len() == 2 || reads_named_keys(spec, args),
+        Route::Split(_) => spec.is_write() || args.len() == 2 || spec.reads_named_keys(args),
         Route::Script => true,
         Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,
     };

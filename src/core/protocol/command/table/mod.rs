@@ -54,6 +54,7 @@ mod streams;
 mod strings;
 mod transactions;
 
+pub(super) use extensions::internal::INTERNAL;
 pub(super) use numbered::{COMMANDS, SUBCOMMAND_COUNT};
 
 use super::flags::Category::{
@@ -94,6 +95,8 @@ const TABLES: &[&[CommandSpec]] = &[
     extensions::modules::JSON,
     extensions::modules::BLOOM,
     extensions::search::SEARCH,
+    // These come last, so that the others are a prefix.
+    INTERNAL,
 ];
 
 /// A command that needs no shard, unless the row says otherwise.
@@ -345,7 +348,7 @@ mod tests {
 
     #[test]
     fn every_row_is_what_redis_says() {
-        let specs = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+        let specs = crate::protocol::command::all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let (known, mut checked) = (|| [REDIS, VALKEY, REDIS_8].into_iter().flat_map(str::lines), 0);
         for spec in specs
             .filter(|spec| !NOT_REDIS.contains(&spec.name) && spec.id != CommandId::Sentinel)

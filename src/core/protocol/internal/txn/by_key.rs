@@ -2,8 +2,12 @@
 
 use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, TakeRequest};
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::resp::reply_scan::is_null;
+use crate::protocol::resp::reply::ReplyWriter;
+use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::{Args, write_array};
+
+/// The length of the RESP header of a one-element array or map.
+pub const HEAD_OF_ONE: usize = 4;
 
 /// Whether a reply says that there was nothing to take.
 pub fn is_nothing(reply: &[u8]) -> bool {
@@ -31,6 +35,21 @@ pub fn for_one_key(spec: &CommandSpec, args: Args<'_>, position: usize) -> Optio
         write_array(&mut request, words.into_iter());
         request
     })
+}
+
+/// Appends the reply to a read of several streams, given the reply for each stream alone. The first error wins.
+pub fn merge_streams(replies: &[&[u8]], resp3: bool, out: &mut Vec<u8>) {
+    let mut writer = ReplyWriter::new(out, resp3);
+    if let Some(error) = replies.iter().find(|reply| is_error(reply)) {
+        return writer.raw(error);
+    }
+    let found = replies.iter().filter(|reply| !is_null(reply));
+    match found.clone().count() {
+        0 => writer.null_array(),
+        count if resp3 => writer.map(count),
+        count => writer.array(count),
+    }
+    found.for_each(|reply| writer.raw(reply.get(HEAD_OF_ONE..).unwrap_or_default()));
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod message;
 mod operation;
 mod step;
 
-pub use by_key::{for_one_key, is_nothing};
+pub use by_key::{HEAD_OF_ONE, for_one_key, is_nothing, merge_streams};
 pub use directive::{CollectCursor, Directive, PrepareReport};
 pub use message::{LockName, Seniority, SlotList, TxnBody, TxnMessage, UnaddressedMessage};
 pub use operation::{Operation, OperationAnswer, ScannedKey};

@@ -163,10 +163,12 @@ fn a_pipeline_takes_one_deadline_at_a_silent_shard_and_the_others_serve() {
 
 #[test]
 fn a_client_may_leave_during_any_try() {
-    for lines in [gets(6), format!("MULTI; {}; EXEC", gets(3)), format!("MGET {} {}", key(0), key(1))] {
+    let [mget, sinter] = ["MGET", "SINTER"].map(|name| format!("{name} {} {}", key(0), key(1)));
+    for lines in [gets(6), format!("MULTI; {}; EXEC", gets(3)), mget, sinter] {
         for tries in 0..3 {
             let (mut w, c) = sent("all", &lines);
-            (0..tries).for_each(|_| _ = answer(&mut w, VALUES, Some(0)));
+            let reply = if lines.starts_with("SINTER") { "*1\r\n$-1\r\n" } else { VALUES };
+            (0..tries).for_each(|_| _ = answer(&mut w, reply, Some(0)));
             w.frontend.client_broke(c);
             while !w.answer_all(VALUES).is_empty() {}
             w.tick(1);
@@ -248,4 +250,123 @@ fn commands_without_keys_do_not_end_a_run() {
     assert_eq!(answer(&mut w, ONE, None), 6);
     assert_eq!(w.reply_codes(c), [":1"; 6].join(" +PONG +OK "));
     w.nothing_left();
+}
+
+/// The name of a request, and its last argument.
+fn outline(got: &Got) -> String {
+    let text = String::from_utf8_lossy(&got.body);
+    let words = Vec::from_iter(text.split("\r\n"));
+    format!("{} {}", words[2], words[words.len() - 2])
+}
+
+#[test]
+fn a_read_that_cannot_be_split_runs_at_one_shard_with_the_indexes_from_its_start() {
+    for limit in ["all", "4", "off"] {
+        let (mut w, c) = sent(limit, "SINTER @a @b");
+        let copy = w.take(1);
+        assert_eq!(outline(&copy), "READ.COPY 16384");
+        // Another client learns of a later index.
+        let other = w.ordered_client("all");
+        w.send_together(other, "SET @a 1");
+        let write = w.take(0);
+        w.reply(0, &write, 50, OK);
+        reply_at(&mut w, 1, &copy, 10, "*1\r\n$4\r\ncopy\r\n", false);
+        let host = w.take(0);
+        assert_eq!(outline(&host), format!("READ.HOST {}", key_of(0, 1)));
+        assert!(host.head.floor.0 < 50 && host.body.windows(4).any(|bytes| bytes == b"copy"));
+        reply_at(&mut w, 0, &host, 50, VALUES, false);
+        assert_eq!(w.read(c), VALUES);
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn the_shard_with_the_largest_value_is_the_host_and_two_huge_values_take_locks() {
+    let size = |bytes: usize| format!("*1\r\n:{bytes}\r\n");
+    for is_huge in [false, true] {
+        let (mut w, c) = sent("all", "SUNION @a @b");
+        let last = if is_huge { size(2_000_000) } else { "*1\r\n$-1\r\n".into() };
+        for (node, limit, reply) in [(1, 16384, size(9_000_000)), (0, 16384, size(50_000)), (0, 1 << 20, last)] {
+            let copy = w.take(node);
+            assert_eq!(outline(&copy), format!("READ.COPY {limit}"));
+            reply_at(&mut w, node, &copy, 10, &reply, false);
+        }
+        if is_huge {
+            assert_coordinated(&mut w, c);
+        } else {
+            assert_eq!((w.only(), answer(&mut w, VALUES, None), w.read(c)), (1, 1, VALUES.into()));
+            w.nothing_left();
+        }
+    }
+}
+
+#[test]
+fn a_hosted_read_takes_locks_after_two_flagged_tries_or_if_its_host_asks_for_them() {
+    const COPY: &str = "*1\r\n$-1\r\n";
+    for command in ["PFCOUNT", "EVAL_RO return(1) 2"] {
+        let line = format!("{command} {} {}", key(0), key(1));
+        for steps in [&[(COPY, Some(1)), (COPY, None), (ONE, Some(0))][..], &[(COPY, None), ("@", None)]] {
+            let (mut w, c) = sent("all", "PING");
+            w.read(c);
+            w.send_together(c, &line);
+            w.nodes.iter_mut().for_each(|node| node.got.retain(is_checked));
+            for (reply, changed) in steps {
+                let node = w.only();
+                let got = w.take(node);
+                reply_at(&mut w, node, &got, 10, reply, changed.is_some());
+            }
+            let node = w.only();
+            assert!(w.take(node).is_cross_shard(), "{line}");
+            assert_eq!(w.read(c), "");
+        }
+    }
+}
+
+#[test]
+fn each_stream_of_a_read_is_a_part() {
+    let (mut w, c) = sent("all", &format!("XREAD STREAMS {} {} {} 0 1 2", key(0), key(1), key(2)));
+    let [first, second, third] = [0, 1, 0].map(|node| w.take(node));
+    assert_eq!([&first, &second, &third].map(outline), ["XREAD 0", "XREAD 1", "XREAD 2"]);
+    reply_at(&mut w, 1, &second, 10, "*1\r\n:2\r\n", false);
+    reply_at(&mut w, 0, &first, 10, "*-1\r\n", false);
+    reply_at(&mut w, 0, &third, 10, "*1\r\n:3\r\n", false);
+    assert_eq!(w.read(c), "*2\r\n:2\r\n:3\r\n");
+    w.nothing_left();
+}
+
+#[test]
+fn a_weak_reader_gets_a_strong_hosted_read_and_its_later_reads_wait() {
+    let (mut w, c) = sent("all", "CLIENT READS session; SINTER @a @b; GET @a");
+    assert_eq!([answer(&mut w, "*1\r\n$-1\r\n", None), answer(&mut w, VALUES, None)], [1, 1]);
+    assert_eq!(w.waves(), [1]);
+    assert_eq!(w.reply_codes(c), "+OK *1 :1 +OK");
+    w.nothing_left();
+}
+
+#[test]
+fn a_script_that_provably_only_reads_is_a_strong_read_which_a_pause_still_holds() {
+    let call = |w: &mut World, source: &str| {
+        let client = w.client();
+        w.level(client, ReadLevel::Any);
+        w.send(client, &["EVAL", source, "1", &key(0)]);
+        let is_call = |got: &&Got| got.head.slot == Some(Slot::of_key(key(0).as_bytes()));
+        let got = w.nodes.iter().flat_map(|node| &node.got).find(is_call)?;
+        Some(!got.is_write() && got.head.level == ReadLevel::Strong)
+    };
+    let read = "return redis.call('GET', KEYS[1])";
+    for (source, is_read) in [
+        (read, true),
+        ("return redis.pcall('OBJECT', 'ENCODING', KEYS[1])", true),
+        (&format!("#!lua\n{read}"), false),
+        (&format!("redis.call('TIME') {read}"), false),
+        (&format!("redis.call('PUBLISH', 'a', 'b') {read}"), false),
+        (&format!("if ARGV[1] then redis.call('DEL', KEYS[1]) end {read}"), false),
+        ("return redis.call(ARGV[1], KEYS[1])", false),
+    ] {
+        assert_eq!(call(&mut sent("all", "PING").0, source), Some(is_read), "{source}");
+    }
+    let mut w = World::new();
+    let pausing = w.client();
+    w.send(pausing, &["CLIENT", "PAUSE", "1000", "WRITE"]);
+    assert_eq!(call(&mut w, read), None);
 }

@@ -3,7 +3,7 @@
 
 use crate::keyspace::SourceKind;
 use crate::lua::{self, CallArgument, HostCall};
-use crate::protocol::command::{CommandId, CommandSpec, KeyPlace, Route, lookup};
+use crate::protocol::command::{CommandId, CommandSpec, Flag, KeyPlace, Route, lookup};
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::script::mentions_publish;
 use crate::topology::Database;
@@ -27,17 +27,31 @@ pub(crate) struct Analysis {
     pub mentions_publish: bool,
     /// Whether it may use the result of a `PUBLISH` whose channel is neither a key nor a constant. That may need a coordinator.
     pub asks_for_counts: bool,
+    /// Whether it calls commands, and all of them only read keys.
+    pub only_reads: bool,
 }
 
 impl Analysis {
     pub(crate) fn of(kind: SourceKind, source: &[u8]) -> Self {
         let mentions_publish = mentions_publish(source);
         let Some(calls) = kind.compile(source).ok().and_then(|code| lua::host_calls(&code)) else {
-            return Self { scope: KeyScope::Anywhere, mentions_publish, asks_for_counts: mentions_publish };
+            return Self {
+                scope: KeyScope::Anywhere,
+                mentions_publish,
+                asks_for_counts: mentions_publish,
+                only_reads: false,
+            };
         };
         let scope = calls.iter().map(scope_of_call).max().unwrap_or(KeyScope::Declared);
-        Self { scope, mentions_publish, asks_for_counts: calls.iter().any(asks_for_count) }
+        let only_reads = !calls.is_empty() && calls.iter().all(is_read);
+        Self { scope, mentions_publish, asks_for_counts: calls.iter().any(asks_for_count), only_reads }
     }
+}
+
+/// `TIME` is no such command: only the log gives each call a later time than the previous one.
+fn is_read(call: &HostCall) -> bool {
+    command_of(call)
+        .is_some_and(|spec| spec.flags.has(Flag::Read) && !spec.is_write() && spec.route != Route::Connection)
 }
 
 fn asks_for_count(call: &HostCall) -> bool {

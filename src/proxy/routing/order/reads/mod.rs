@@ -1,20 +1,24 @@
 //! Checked reads: consecutive reads of one client are sent together although they must keep their order (docs/internals/order.md).
 //!
 //! This file decides which reads form a *run*. `run` decides which replies count, and `sending` sends the reads and holds their replies.
+//! `steps` and `hosted` serve the commands and scripts that combine keys of several shards.
 //!
 //! Invariant: a run's requests are its client's only reads and writes in flight.
 
+mod hosted;
 mod run;
 mod sending;
+mod steps;
 
 pub(super) use self::run::Run;
 pub use self::sending::{add_to_run, hold_reply, next_reply};
+pub use self::steps::{Steps, continue_read};
 use super::Stage;
-use crate::protocol::command::{CommandId, CommandSpec, Flag, Merge, Route, command_of};
+use crate::protocol::command::{CommandSpec, Route, command_of};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
-use crate::proxy::clients::{Answer, RequestKey};
+use crate::proxy::clients::{Acceptance, Answer, RequestKey};
 use crate::proxy::process::{ClientId, OrderLimit};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
@@ -24,50 +28,58 @@ use crate::topology::gates::CHECKED_READS_FROM;
 
 /// A pipeline whose first so many reads use one slot forms no run.
 const LOOKAHEAD_MAX: usize = 256;
+/// A read in steps joins only a run that is shorter than this, because the proxy holds its copies.
+const STEPPED_READS_MAX: usize = 32;
 
-/// Whether the reply to a command depends only on the keys that it names.
+/// Whether a command can be checked by sending it whole or split, wherever its slots are.
 #[inline]
-pub(super) fn reads_named_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
-    matches!(spec.route, Route::OneShard | Route::Split(Merge::Interleave | Merge::Sum))
-        && spec.flags.has(Flag::Read)
-        && !spec.is_write()
-        && !spec.is_sort()
-        && !spec.is_of_queues()
-        && !spec.may_wait(args)
-        && spec.id != CommandId::Watch
-        && spec.key_positions(args).next().is_some()
-}
-
-/// Whether a command can be a checked read. One that cannot be split must have a single slot.
-#[inline]
-fn is_checkable(selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
+fn needs_no_steps(selection: Selection, spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_one_slot = || {
         let mut slots = spec.slots(args, selection);
         slots.next().is_some_and(|first| slots.all(|slot| slot == first))
     };
-    reads_named_keys(spec, args)
-        && (spec.route != Route::OneShard || spec.key_positions(args).nth(1).is_none() || has_one_slot())
+    spec.route != Route::OneShard || spec.key_positions(args).nth(1).is_none() || has_one_slot()
 }
 
-/// Whether a client's reads can be checked. `CLIENT CACHING` applies only to the first attempt of a request.
+/// Whether one read of a client can be checked. `CLIENT CACHING` applies only to the first attempt of a request.
 #[inline]
-pub(super) fn may_check_reads<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
+fn may_check_one<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
     let session = &router.core.clients[id].session;
     B::COORDINATES
-        && session.order() != OrderLimit::OFF
         && router.has_several_shards()
-        && session.reads() == ReadLevel::Strong
         && !session.in_multi()
         && session.tracking().is_none_or(|tracking| !tracking.is_caching)
         && router.backend.enabled_level() >= CHECKED_READS_FROM
 }
 
+/// Whether a client's reads form runs.
+#[inline]
+pub(super) fn may_check_reads<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
+    let session = &router.core.clients[id].session;
+    session.order() != OrderLimit::OFF && session.reads() == ReadLevel::Strong && may_check_one(router, id)
+}
+
+/// Makes the read of several shards that is being accepted a checked read, which takes no locks, unless it has joined a batch. Returns
+/// whether it is one.
+///
+/// # Errors
+/// Earlier requests of its client have to be answered first.
+pub fn prefer_run<B: Backend>(router: &mut Router<B>, id: ClientId) -> Result<bool, Acceptance> {
+    if !router.core.clients[id].order.is_batching() && may_check_one(router, id) {
+        router.core.clients.await_replies(id)?;
+        router.core.clients[id].order.stage = Stage::Reading;
+    }
+    Ok(router.core.clients[id].order.is_reading())
+}
+
 /// Whether a request may be accepted as a checked read. If not, it has to wait for the run.
 #[inline]
 pub(super) fn joins_run<B: Backend>(router: &mut Router<B>, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> bool {
-    let is_checkable = is_checkable(router.selection(id), spec, args);
+    let selection = router.selection(id);
     let order = &mut router.core.clients[id].order;
-    let joins = is_checkable && order.run.as_ref().is_none_or(|run| run.is_open());
+    let has_room =
+        |run: &Run| run.is_open() && (needs_no_steps(selection, spec, args) || run.len() < STEPPED_READS_MAX);
+    let joins = spec.reads_named_keys(args) && order.run.as_deref().is_none_or(has_room);
     if !joins {
         order.stage = Stage::Comparing;
     }
@@ -91,7 +103,7 @@ pub(super) fn begin_read_only<B: Backend>(router: &mut Router<B>, exec: RequestK
     while let Some(body) = next_request(&mut rest, &mut spans) {
         // All commands of a transaction see one time, which separate reads would not.
         let is_read = |(spec, args): (&CommandSpec, _)| {
-            is_checkable(request.selection, spec, args) && !spec.name.ends_with("ttl")
+            spec.reads_named_keys(args) && needs_no_steps(request.selection, spec, args) && !spec.name.ends_with("ttl")
         };
         if !command_of(body, &mut spans).is_some_and(is_read) {
             return false;
@@ -110,7 +122,7 @@ impl<B: Backend> Router<B> {
         client.is_answered()
             && matches!(client.order.stage, Stage::Comparing | Stage::Waiting | Stage::WaitingToBatch)
             && may_check_reads(self, id)
-            && self.backend.resolve(args).is_ok_and(|spec| reads_named_keys(spec, args))
+            && self.backend.resolve(args).is_ok_and(|spec| spec.reads_named_keys(args))
     }
 
     /// Lets the requests at the start of `input` form a run, if they would otherwise wait for each other.
@@ -136,7 +148,7 @@ impl<B: Backend> Router<B> {
             let args = Args::new(if form == Form::InPlace { &input[..consumed] } else { scratch }, spans);
             input = &input[consumed..];
             let spec = match self.backend.resolve(args) {
-                Ok(spec) if is_checkable(selection, spec, args) => spec,
+                Ok(spec) if spec.reads_named_keys(args) => spec,
                 Ok(spec) if self.is_neutral(id, spec, args) => continue,
                 _ => break,
             };

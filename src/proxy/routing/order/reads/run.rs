@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::planted::{self, Bug};
-use crate::proxy::clients::{ReplyPlan, RequestKey};
+use crate::proxy::clients::{Answer, RequestKey};
 use crate::proxy::process::ShardIndex;
 use crate::topology::{LogIndex, Slot};
 
@@ -50,8 +50,8 @@ pub struct Read {
     /// A short reply is held in its record, behind this many bytes of the request.
     pub request_bytes: usize,
     pub long_reply: Option<Bytes>,
-    /// For a transaction, what it needs at its coordinator.
-    pub transaction: Option<Box<ReplyPlan>>,
+    /// For a transaction or a script call, how its coordinator's answer would be handled.
+    pub coordinated: Option<Box<Answer>>,
     progress: Progress,
     /// Its position in the order of sending.
     sent: u64,
@@ -92,6 +92,10 @@ impl Run {
         self.reads.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.reads.len()
+    }
+
     /// Whether a new read can join the current try.
     #[inline]
     pub fn is_open(&self) -> bool {
@@ -111,7 +115,7 @@ impl Run {
             needs_proof: false,
             request_bytes,
             long_reply: None,
-            transaction: None,
+            coordinated: None,
             progress: Progress::Sent,
             sent: self.sent,
             flagged_tries: 0,

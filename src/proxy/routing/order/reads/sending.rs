@@ -3,14 +3,17 @@
 use bytes::Bytes;
 
 use super::run::{Outcome, Run, Step};
-use crate::protocol::command::{Merge, Route, command_of, resolve};
+use super::steps::{self, Steps};
+use super::{Stage, may_check_reads};
+use crate::protocol::command::{Merge, Route, by_id, command_of, resolve};
 use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::{self, next_request};
+use crate::protocol::internal::txn::NEEDS_LOCKS;
 use crate::protocol::outage::Outage;
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
-use crate::proxy::clients::{Answer, RequestKey, State};
+use crate::proxy::clients::{Answer, RequestKey, ScriptAnswer, State};
 use crate::proxy::process::{ClientId, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
@@ -47,18 +50,28 @@ pub fn add_to_run<B: Backend>(router: &mut Router<B>, key: RequestKey, destinati
     if let Destination::Shard(location) = destination {
         return enqueue_checked(router, key, location, Accepted::Now);
     }
-    if let Answer::Exec(plan) = std::mem::replace(&mut request.answer, Answer::Plain) {
-        run.read(number).transaction = Some(plan);
+    if !matches!(request.answer, Answer::Plain) {
+        run.read(number).coordinated = Some(Box::new(std::mem::replace(&mut request.answer, Answer::Plain)));
+    }
+    if order.is_reading() && !may_check_reads(router, id) {
+        // The read is checked only because it needs several shards, and no other joins it.
+        router.core.clients[id].order.stage = Stage::Comparing;
     }
     send_in_parts(router, id, number, Accepted::Now);
 }
 
+/// The index since which the keys of a shard must be unchanged.
+#[inline]
+fn index_of<B: Backend>(router: &Router<B>, id: ClientId, shard: ShardIndex, accepted: Accepted) -> LogIndex {
+    match accepted {
+        Accepted::Now => router.backend.applied(shard),
+        Accepted::WithTry => router.core.clients[id].order.run.as_ref().expect("the client has a run").index_of(shard),
+    }
+}
+
 #[inline]
 fn enqueue_checked<B: Backend>(router: &mut Router<B>, key: RequestKey, location: KeyLocation, accepted: Accepted) {
-    let since = match accepted {
-        Accepted::Now => router.backend.applied(location.shard),
-        Accepted::WithTry => run_of(router, router.core.requests[key].client).index_of(location.shard),
-    };
+    let since = index_of(router, router.core.requests[key].client, location.shard, accepted);
     B::check_read(&mut router.core.requests[key], location.shard, since);
     router.enqueue(key, location);
 }
@@ -66,12 +79,16 @@ fn enqueue_checked<B: Backend>(router: &mut Router<B>, key: RequestKey, location
 fn send_in_parts<B: Backend>(router: &mut Router<B>, id: ClientId, number: u16, accepted: Accepted) {
     let is_atomic = router.core.clients[id].session.is_atomic(false);
     let read = run_of(router, id).read(number);
-    let (key, is_transaction) = (read.key, read.transaction.is_some());
-    read.needs_proof = is_atomic || is_transaction;
+    let (key, is_transaction) = (read.key, matches!(read.coordinated.as_deref(), Some(Answer::Exec(_))));
     let request = &mut router.core.requests[key];
-    let (body, deadline) = (request.body().to_vec(), request.deadline);
     (request.state, request.answer) = (State::Scattered, Answer::Scatter(Box::new(Scatter::new(Merge::AnyOne, false))));
     request.delivery.is_unchanged = true;
+    let is_split = by_id(request.command.id()).is_some_and(|spec| matches!(spec.route, Route::Split(_)));
+    run_of(router, id).read(number).needs_proof = is_atomic || is_transaction || !is_split;
+    if !is_transaction && !is_split {
+        return send_in_steps(router, id, number, accepted);
+    }
+    let (body, deadline) = (router.core.requests[key].body().to_vec(), router.core.requests[key].deadline);
     let locations = allocate_parts(router, key, &body, is_transaction);
     let parts = router.core.requests[key].scatter_mut().parts.clone();
     let Some(locations) = locations else {
@@ -86,6 +103,19 @@ fn send_in_parts<B: Backend>(router: &mut Router<B>, id: ClientId, number: u16, 
         router.core.requests[part].deadline.end_with(deadline);
         enqueue_checked(router, part, location, accepted);
     }
+}
+
+fn send_in_steps<B: Backend>(router: &mut Router<B>, id: ClientId, number: u16, accepted: Accepted) {
+    let key = run_of(router, id).read(number).key;
+    let Some((mut steps, parts)) = steps::plan(router, key, |shard| index_of(router, id, shard, accepted)) else {
+        return steps::give_up(router, key);
+    };
+    if let Steps::Hosted(hosted) = &mut steps
+        && let Some(Answer::Script(ScriptAnswer::Call(callee))) = run_of(router, id).read(number).coordinated.as_deref()
+    {
+        hosted.callee = Some(callee.clone());
+    }
+    steps::send(router, key, steps, parts);
 }
 
 /// Returns where the parts go, or `None` if an owner is unknown.
@@ -148,7 +178,7 @@ fn send_if_due<B: Backend>(router: &mut Router<B>, id: ClientId, number: u16) {
     let Some(key) = restart(router, id, number) else { return };
     let read = run_of(router, id).read(number);
     read.needs_proof = false;
-    let is_command = read.transaction.is_none();
+    let is_command = read.coordinated.is_none();
     let (request, mut spans) = (&router.core.requests[key], Vec::new());
     let command = is_command.then(|| command_of(request.body(), &mut spans)).flatten();
     match command.and_then(|(spec, args)| router.backend.locate(spec, args, request.selection).ok()) {
@@ -175,7 +205,7 @@ fn coordinate<B: Backend>(router: &mut Router<B>, id: ClientId) {
     let Some(key) = restart(router, id, number) else { return };
     let read = run_of(router, id).read(number);
     read.needs_proof = false;
-    let answer = read.transaction.take().map_or(Answer::Plain, Answer::Exec);
+    let answer = read.coordinated.take().map_or(Answer::Plain, |answer| *answer);
     let request = &mut router.core.requests[key];
     request.answer = answer;
     let mut slots = Vec::new();
@@ -195,8 +225,9 @@ pub fn hold_reply<B: Backend>(router: &mut Router<B>, key: RequestKey, body: &[u
     let reply = large.as_deref().unwrap_or(body);
     let outcome = match is_error(reply) {
         true if Outage::of(reply, false).is_some() => Outcome::Failed,
-        // Only a coordinator knows whether an error ends the whole transaction.
-        true if run.read(number).transaction.is_some() => Outcome::Unusable,
+        // Only a coordinator knows whether an error ends the whole transaction. A script's error also belongs in the ACL log.
+        true if run.read(number).coordinated.is_some() => Outcome::Unusable,
+        _ if request.delivery.is_unchanged && reply == NEEDS_LOCKS => Outcome::Unusable,
         _ if request.delivery.is_unchanged => Outcome::Unchanged,
         _ => Outcome::Flagged,
     };

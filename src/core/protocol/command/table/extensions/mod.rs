@@ -2,6 +2,7 @@
 
 pub(super) mod beanstalk;
 pub(super) mod groups;
+pub(super) mod internal;
 pub(super) mod memcached;
 pub(super) mod modules;
 pub(super) mod search;
