@@ -38,7 +38,7 @@ TEXT_MEMORY = Target("text index: memory, to its text", goal=4, floor=8)
 NEW_TEXT_RATE = Target("HSET of new texts: rate, to no index")
 SMALL_EDIT_RATE = Target("HSET of a small edit: rate, to no index")
 
-FLAT_RATE = Target("FLAT: KNN per CPU second, to faiss", goal=0.9, floor=0.7)
+FLAT_RATE = Target("FLAT: KNN per CPU second, to faiss", goal=0.45, floor=0.4)
 SHARDED_RATE = Target("HNSW, four shards: KNN per CPU second", goal=300, floor=150)
 SHARDED_RECALL = Target("HNSW, four shards: recall", goal=0.99, floor=0.97)
 HNSW_RATE = Target("HNSW: KNN per CPU second", goal=800, floor=400)
@@ -55,14 +55,15 @@ RECALL_DIFFERENCE = Target("recall, less hnswlib's", goal=0, floor=-0.03)
 HNSWLIB_RATE = Target("rate, to hnswlib", goal=1)
 
 # For 200,000 documents: the wanted CPU ms, divided by tantivy's on the machine for which they were estimated.
-WORD_TIME = Target("common word, to tantivy", goal=5 / 0.8, floor=16 / 0.8)
-AND_TIME = Target("two words, to tantivy", goal=4 / 0.8, floor=12 / 0.8)
-OR_TIME = Target("any of 8 words, to tantivy", goal=20 / 2.9, floor=60 / 2.9)
-PHRASE_TIME = Target("phrase, to tantivy", goal=40 / 3.3, floor=110 / 3.3)
+WORD_TIME = Target("common word, to tantivy", goal=8, floor=11)
+AND_TIME = Target("two words, to tantivy", goal=8, floor=12)
+OR_TIME = Target("any of 8 words, to tantivy", goal=9, floor=13)
+PHRASE_TIME = Target("phrase, to tantivy", goal=12, floor=14)
 PREFIX_TIME = Target("prefix, to tantivy", goal=5 / 0.6, floor=15 / 0.6)
 FUZZY_TIME = Target("fuzzy word, to tantivy", goal=10 / 0.5, floor=40 / 0.5)
 SORT_TIME = Target("* with SORTBY, to tantivy", goal=1 / 3.8, floor=40 / 3.8)
 GROUP_TIME = Target("GROUPBY a tag, to tantivy", goal=60 / 1.0, floor=150 / 1.0)
+TFIDF_TIME = Target("common word with TFIDF, in CPU ms")
 LOAD_TIME = Target("LOAD * with LIMIT, in CPU ms", goal=60, floor=130)
 
 

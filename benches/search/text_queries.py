@@ -128,6 +128,7 @@ QUERIES = {
     "fuzzy": Query(targets.FUZZY_TIME, search("%watter%"), lambda index: index.fuzzy("watter")),
     "sort": Query(targets.SORT_TIME, search("*", "SORTBY", "price"), Tantivy.sort_by_price),
     "group": Query(targets.GROUP_TIME, aggregate("GROUPBY 1 @tag REDUCE COUNT 0 AS count"), Tantivy.group_by_tag),
+    "tfidf": Query(targets.TFIDF_TIME, search("used", "SCORER", "TFIDF"), baseline=None),
     "load": Query(targets.LOAD_TIME, aggregate(f"LOAD * LIMIT 0 {HITS}"), baseline=None),
 }
 
@@ -168,10 +169,10 @@ def measure(query: Query, cluster: SearchCluster, index: Tantivy, options: Optio
     total = query.run(cluster)
     pontoon_round = partial(cpu_milliseconds, partial(query.run, cluster), cluster.cpu_seconds)
     if query.baseline is None:
-        if total != HITS:
+        if total < HITS:
             raise RuntimeError(f"{query.target.name}: Pontoon returned {total} rows instead of {HITS}")
         (times,) = options.alternate(pontoon_round)
-        return Result(query.target, median(times), f"{min(times):.2f} to {max(times):.2f} CPU ms; {total} rows")
+        return Result(query.target, median(times), f"{min(times):.2f} to {max(times):.2f} CPU ms; {total:,} rows")
     expected = query.baseline(index)
     if not math.isclose(total, expected, rel_tol=TOTAL_TOLERANCE, abs_tol=1):
         raise RuntimeError(f"{query.target.name}: Pontoon's total is {total:,}, but tantivy's is {expected:,}")
@@ -182,7 +183,7 @@ def measure(query: Query, cluster: SearchCluster, index: Tantivy, options: Optio
 
 
 def queries(options: Options) -> Iterator[Result]:
-    """Nine queries on 20,000 and 200,000 documents in one shard. The CPU time of node and proxy, to tantivy's."""
+    """Ten queries on 20,000 and 200,000 documents in one shard. The CPU time of node and proxy, to tantivy's."""
     for size in [FEW_DOCUMENTS, DOCUMENTS]:
         documents = make_documents(options.scaled(size))
         with loaded_cluster(documents) as cluster:

@@ -43,11 +43,6 @@ impl LengthNorm {
         let at = Self::LENGTHS[1..].partition_point(|it| f64::from(*it) <= length) as u8;
         Self(at.saturating_add(planted::is(Bug::ScoreBoundTooLow).into()))
     }
-
-    #[inline]
-    pub fn lower_bound(self) -> f64 {
-        Self::LENGTHS[usize::from(self.0)].into()
-    }
 }
 
 pub struct Bm25 {
@@ -56,6 +51,8 @@ pub struct Bm25 {
     mean_length: f64,
     /// The text fields with their weights.
     fields: Vec<(usize, f64)>,
+    /// The [`Self::damping`] for the shortest length of each [`LengthNorm`].
+    dampings: [f64; 256],
 }
 
 impl Bm25 {
@@ -66,7 +63,15 @@ impl Bm25 {
             idfs[term] =
                 libm::log(1.0 + (statistics.documents.saturating_sub(count) as f64 + 0.5) / (count as f64 + 0.5));
         }
-        Self { idfs, mean_length: statistics.mean_length(definition), fields }
+        let mean_length = statistics.mean_length(definition);
+        let dampings = LengthNorm::LENGTHS.map(|length| Self::damping(length.into(), mean_length));
+        Self { idfs, mean_length, fields, dampings }
+    }
+
+    /// The frequency at which a term gets half of its highest score.
+    #[inline]
+    fn damping(length: f64, mean_length: f64) -> f64 {
+        K1 * (1.0 - B + B * length / mean_length)
     }
 
     pub fn fields(&self) -> impl Iterator<Item = (usize, f64)> {
@@ -81,6 +86,17 @@ impl Bm25 {
 
     #[inline]
     pub fn score(&self, term: usize, frequency: f64, length: f64) -> f64 {
-        self.idfs[term] * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / self.mean_length))
+        self.damped(term, frequency, Self::damping(length, self.mean_length))
+    }
+
+    /// An upper bound on the score of a document with this norm.
+    #[inline]
+    pub fn score_max(&self, term: usize, frequency: f64, length: LengthNorm) -> f64 {
+        self.damped(term, frequency, self.dampings[usize::from(length.0)])
+    }
+
+    #[inline]
+    fn damped(&self, term: usize, frequency: f64, damping: f64) -> f64 {
+        self.idfs[term] * frequency * (K1 + 1.0) / (frequency + damping)
     }
 }

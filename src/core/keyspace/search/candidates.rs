@@ -100,12 +100,7 @@ impl Candidates {
     }
 
     pub fn lookup(&self) -> Lookup<'_> {
-        let mut lookup = Lookup { candidates: self, bits: vec![0; (self.listed.len() / 4).next_power_of_two()] };
-        for (doc_id, _) in &self.listed {
-            let (word, mask) = lookup.bit_of(*doc_id);
-            lookup.bits[word] |= mask;
-        }
-        lookup
+        Lookup { candidates: self, listed: IdFilter::of(&self.listed) }
     }
 
     /// Returns a function that gives the verdicts of IDs in ascending order.
@@ -154,35 +149,56 @@ impl Candidates {
     }
 }
 
-/// Gives the verdicts of IDs in any order.
-pub struct Lookup<'a> {
-    candidates: &'a Candidates,
-    /// A Bloom filter of the listed IDs, whose low bits are a hash.
+/// A Bloom filter of IDs, whose low bits are a hash.
+pub struct IdFilter {
     bits: Vec<u64>,
+    count: usize,
 }
 
-impl Lookup<'_> {
+impl IdFilter {
+    pub fn of(listed: &[(DocId, Verdict)]) -> Self {
+        let mut filter = Self { bits: vec![0; (listed.len() / 4).next_power_of_two()], count: listed.len() };
+        for (doc_id, _) in listed {
+            let (word, mask) = filter.bit_of(*doc_id);
+            filter.bits[word] |= mask;
+        }
+        filter
+    }
+
+    /// How many IDs it was made of.
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+
     #[inline]
     const fn bit_of(&self, doc_id: DocId) -> (usize, u64) {
         ((doc_id / 64) as usize & (self.bits.len() - 1), 1 << (doc_id % 64))
     }
 
     #[inline]
-    fn may_be_listed(&self, doc_id: DocId) -> bool {
+    pub fn may_have(&self, doc_id: DocId) -> bool {
         let (word, mask) = self.bit_of(doc_id);
         self.bits[word] & mask != 0
     }
+}
 
+/// Gives the verdicts of IDs in any order.
+pub struct Lookup<'a> {
+    candidates: &'a Candidates,
+    listed: IdFilter,
+}
+
+impl Lookup<'_> {
     /// A faster test than [`Self::matches`], which passes some more documents.
     #[inline]
     pub fn may_match(&self, doc_id: DocId) -> bool {
-        self.candidates.others.matches != Matches::No || self.may_be_listed(doc_id)
+        self.candidates.others.matches != Matches::No || self.listed.may_have(doc_id)
     }
 
     #[inline]
     pub fn matches(&self, doc_id: DocId) -> Matches {
         let Candidates { listed, others } = self.candidates;
-        let listed = if self.may_be_listed(doc_id) { &listed[..] } else { &[] };
+        let listed = if self.listed.may_have(doc_id) { &listed[..] } else { &[] };
         listed.binary_search_by_key(&doc_id, |it| it.0).map_or(others.matches, |at| listed[at].1.matches)
     }
 }

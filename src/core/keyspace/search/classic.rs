@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::bm25::document_length;
 use super::evaluate::{Evaluator, count_term, matching_tags, paid_values};
 use super::row::{Row, TextValues, terms};
 use crate::keyspace::call::meter;
 use crate::protocol::search::query::{Clause, Form, Query};
-use crate::protocol::search::{Allowance, Definition, Scorer, SearchResult, Statistics};
+use crate::protocol::search::{Allowance, Definition, FieldFlag, Scorer, SearchResult, Statistics};
 
 /// Clients compare scores exactly, and Redis has this as a 32-bit float.
 const K1: f64 = 1.2_f32 as f64;
@@ -24,6 +26,33 @@ pub struct ClassicScorer<'a> {
     mean_length: f64,
     /// The text fields with their weights.
     fields: Vec<(usize, f64)>,
+    all_terms: BTreeSet<usize>,
+    unrelated: UnrelatedWords,
+}
+
+/// Recent words that match no term of the query, so that they need not be stemmed again.
+#[derive(Default)]
+struct UnrelatedWords(Vec<[u8; 16]>);
+
+impl UnrelatedWords {
+    const COUNT: usize = 16 << 10;
+
+    /// Whether a word matches no term. `check` decides if that is not known.
+    fn has(&mut self, word: &[u8], has_stems: bool, check: impl FnOnce() -> bool) -> bool {
+        let mut entry = [0; 16];
+        let Some(bytes) = entry.get_mut(1..=word.len()) else { return false };
+        bytes.copy_from_slice(word);
+        // An unused entry starts with zero.
+        entry[0] = 1 + 2 * word.len() as u8 + u8::from(has_stems);
+        if self.0.is_empty() {
+            self.0 = vec![[0; 16]; Self::COUNT];
+        }
+        let place = &mut self.0[xxh3_64(word) as usize % Self::COUNT];
+        if *place != entry && check() {
+            *place = entry;
+        }
+        *place == entry
+    }
 }
 
 fn words_of(row: Row<'_>, field: usize) -> impl Iterator<Item = &[u8]> {
@@ -38,7 +67,9 @@ impl<'a> ClassicScorer<'a> {
         }
         let evaluator = Evaluator::new(query, definition, None, &[]);
         let mean_length = statistics.mean_length(definition);
-        Self { scorer, query, definition, evaluator, idfs, mean_length, fields: definition.text_fields().collect() }
+        let (fields, all_terms) = (definition.text_fields().collect(), (0..query.terms.len()).collect());
+        let unrelated = UnrelatedWords::default();
+        Self { scorer, query, definition, evaluator, idfs, mean_length, fields, all_terms, unrelated }
     }
 
     /// The score of a row that matches.
@@ -97,7 +128,8 @@ impl<'a> ClassicScorer<'a> {
     fn highest_frequency(&self, row: Row<'_>) -> f64 {
         let mut frequencies = BTreeMap::new();
         for (field, weight) in &self.fields {
-            words_of(row, *field).for_each(|word| *frequencies.entry(word).or_insert(0.0) += weight);
+            // The hashes decide nearly all comparisons.
+            words_of(row, *field).for_each(|word| *frequencies.entry((xxh3_64(word), word)).or_insert(0.0) += weight);
         }
         frequencies.into_values().fold(0.0, f64::max)
     }
@@ -134,8 +166,11 @@ impl<'a> ClassicScorer<'a> {
         self.evaluator.add_matched_terms(clause, row, &mut terms);
         let words = self.fields.iter().flat_map(|(field, _)| words_of(row, *field).map(|word| (word, *field)));
         let words = words.take_while(|_| !terms.is_empty() && meter::spend(1)).enumerate();
-        words
-            .filter_map(|(position, (word, field))| self.evaluator.term_of(word, field, &terms).map(|_| position))
-            .collect()
+        let mut matches = |word: &[u8], field: usize| {
+            let has_stems = !self.definition.fields[field].has(FieldFlag::NoStem);
+            let is_unrelated = || self.evaluator.term_of(word, field, &self.all_terms).is_none();
+            !self.unrelated.has(word, has_stems, is_unrelated) && self.evaluator.term_of(word, field, &terms).is_some()
+        };
+        words.filter(|(_, (word, field))| matches(word, *field)).map(|(position, _)| position).collect()
     }
 }

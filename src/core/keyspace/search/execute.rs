@@ -14,6 +14,7 @@ use super::statistics::statistics;
 use super::trees::Trees;
 use super::view::{LOOKUP_STEPS, NEXT_STEPS, View};
 use crate::keyspace::call::meter;
+use crate::keyspace::fork::TurnWork;
 use crate::keyspace::{Keyspace, Read, ReadAt};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -53,8 +54,18 @@ fn within(steps_max: u64, work: impl FnOnce() -> SearchResult) -> SearchResult {
     if steps > steps_max { Err(errors::TIMEOUT.into()) } else { super::SearchStop::check().and(result) }
 }
 
+/// Ends a search on an engine's thread at once, if it expects work for which it would start again on a fork anyway.
+pub(super) fn expect_steps(keyspace: &Keyspace, steps: impl FnOnce() -> SearchResult<usize>) -> SearchResult {
+    let work = &keyspace.scripts.work;
+    if keyspace.steps_in_place().is_none() || steps()? as u64 <= work.get().slow_steps() {
+        return Ok(());
+    }
+    work.update(|work| work.after(u64::MAX));
+    Err(errors::TIMEOUT.into())
+}
+
 impl Keyspace {
-    /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`.
+    /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`, or expects to.
     pub fn search_unless_slow(
         &self,
         covered: &SlotRuns,
@@ -64,8 +75,10 @@ impl Keyspace {
         out: &mut Vec<u8>,
     ) -> Read {
         let start = out.len();
+        self.scripts.work.set(TurnWork::new(slow_steps));
         let (read, steps) = meter::metered(slow_steps, || self.read_covering(covered, args, at, out));
-        if steps <= slow_steps {
+        let has_given_up = self.scripts.work.take().is_nearly_exhausted();
+        if steps <= slow_steps && !has_given_up {
             return read;
         }
         out.truncate(start);

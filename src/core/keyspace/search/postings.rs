@@ -6,10 +6,11 @@
 use std::ops::Range;
 
 use super::bm25::{LengthNorm, document_length};
+use super::candidates::IdFilter;
 use super::doc_id::{DOC_ID_BYTES, DocId};
 use super::row::{NUMBER_BYTES, Row, TextValues, encode_number, terms};
 use crate::keyspace::call::meter;
-use crate::keyspace::collections::packed::{Iter, Packed, PackedItem};
+use crate::keyspace::collections::packed::{Iter, Packed};
 use crate::keyspace::collections::relocation::Relocation;
 use crate::protocol::search::query::Form;
 use crate::protocol::search::text::{MARKER, TERM_END};
@@ -25,6 +26,10 @@ const HEAD_BYTES: usize = 8;
 /// After a value, this sorts behind all items that start with it.
 const BEYOND: &[u8] = &[u8::MAX; 2];
 pub const SPAN_STEPS: usize = 40;
+/// The postings that are read or scored in one step, or the candidates that are merged or changed.
+pub const POSTINGS_PER_STEP: usize = 4;
+/// So many sorted spans are merged about as fast as they are read.
+const MERGED_SPANS_MAX: usize = 4;
 /// The most changes that are sorted together. Tests reach the limit with a few rows.
 const CHANGES_MAX: usize = if cfg!(test) { 20 } else { 16 << 10 };
 
@@ -44,10 +49,18 @@ pub struct Span {
     items: Range<usize>,
     /// Whether longer values may have the same items.
     pub is_cut: bool,
+    /// Whether its items are those of one term, and so in the order of their IDs.
+    is_sorted: bool,
 }
 
 pub fn count_in(spans: &[Span]) -> usize {
     spans.iter().map(|span| span.items.len()).sum()
+}
+
+/// The steps of reading some spans in the order of their IDs.
+pub fn reading_steps(spans: &[Span]) -> usize {
+    let is_quick = spans.len() <= MERGED_SPANS_MAX && spans.iter().all(|span| span.is_sorted);
+    count_in(spans).div_ceil(if is_quick { POSTINGS_PER_STEP } else { 1 })
 }
 
 /// A posting, as a search reads it.
@@ -73,6 +86,10 @@ impl Occurrence {
 pub struct PostingList(Vec<Occurrence>);
 
 impl PostingList {
+    pub const fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// The occurrences at each ID.
     #[inline]
     pub fn by_document(&self) -> impl Iterator<Item = &[Occurrence]> {
@@ -255,12 +272,18 @@ impl Postings {
             let count = next.position(|item| (item.prefix(), item.part(0)) >= (head, part));
             count.map_or_else(|| tree.search(head, part).unwrap_or_else(|at| at), |count| start + count)
         });
-        (start < end).then_some(Span { field, items: start..end, is_cut: first[0].len() == VALUE_BYTES_MAX })
+        (start < end).then_some(Span {
+            field,
+            items: start..end,
+            is_cut: first[0].len() == VALUE_BYTES_MAX,
+            is_sorted: false,
+        })
     }
 
     pub fn of_term(&self, field: usize, term: &[u8], form: Form) -> Option<Span> {
         let end = &[end_of(form)];
-        self.span(field, &[cut(term), end], &[cut(term), end, BEYOND])
+        let span = self.span(field, &[cut(term), end], &[cut(term), end, BEYOND])?;
+        Some(Span { is_sorted: true, ..span })
     }
 
     /// The items of all terms with a prefix, including stems.
@@ -289,48 +312,57 @@ impl Postings {
 
     /// The encoded values of a numeric field in order, each with its ID.
     pub fn by_number(&self, field: usize) -> impl DoubleEndedIterator<Item = ([u8; NUMBER_BYTES], DocId)> {
-        self.0[field].tree.iter().map(|item| (item.prefix().to_be_bytes(), last_bytes(item) % DOC_IDS))
+        let doc_id = |bytes: &[u8]| bytes.iter().fold(0, |bits, byte| bits << u8::BITS | u64::from(*byte)) % DOC_IDS;
+        self.0[field].tree.iter().map(move |item| (item.prefix().to_be_bytes(), doc_id(item.part(0))))
     }
 
+    /// The occurrences of a span, in runs that are quick to read.
     #[inline]
-    pub fn occurrences(&self, span: &Span) -> impl Iterator<Item = Occurrence> {
+    fn runs(&self, span: &Span) -> impl Iterator<Item = impl Iterator<Item = Occurrence>> {
         let FieldPostings { tree, has_payloads } = &self.0[span.field];
-        tree.read_ahead(span.items.clone()).map(move |item| {
-            let last = last_bytes(item);
-            let [.., count, length] = last.to_be_bytes();
+        let (field, is_cut) = (span.field as u16, span.is_cut);
+        let occurrence = move |tail: u64| {
+            let [.., count, length] = tail.to_be_bytes();
             let (doc_id, count) =
-                if *has_payloads { (last >> (8 * PAYLOAD_BYTES), count) } else { (last % DOC_IDS, 1) };
-            Occurrence { doc_id, field: span.field as u16, count, length: LengthNorm(length), is_cut: span.is_cut }
-        })
+                if *has_payloads { (tail >> (8 * PAYLOAD_BYTES), count) } else { (tail % DOC_IDS, 1) };
+            Occurrence { doc_id, field, count, length: LengthNorm(length), is_cut }
+        };
+        tree.tails(span.items.clone()).map(move |tails| tails.map(occurrence))
     }
 
-    pub fn list(&self, spans: &[Span]) -> PostingList {
-        let mut all = Vec::with_capacity(count_in(spans));
-        spans.iter().for_each(|span| all.extend(self.occurrences(span)));
+    pub fn occurrences(&self, span: &Span) -> impl Iterator<Item = Occurrence> {
+        self.runs(span).flatten()
+    }
+
+    /// The occurrences in some spans. With a filter, only those of the documents that pass it.
+    pub fn list(&self, spans: &[Span], filter: Option<&IdFilter>) -> PostingList {
+        let mut all = Vec::with_capacity(if filter.is_some() { 0 } else { count_in(spans) });
+        for run in spans.iter().flat_map(|span| self.runs(span)) {
+            match filter {
+                Some(filter) => all.extend(run.filter(|it| filter.may_have(it.doc_id))),
+                None => all.extend(run),
+            }
+        }
         // The stable sort merges the runs that are in order already.
         all.sort_by_key(|it| it.doc_id);
         PostingList(all)
+    }
+
+    /// Each ID in some spans once and in order, and whether all its values are cut.
+    pub fn doc_ids(&self, spans: &[Span]) -> impl Iterator<Item = (DocId, bool)> {
+        let mut all = Vec::with_capacity(count_in(spans));
+        for run in spans.iter().flat_map(|span| self.runs(span)) {
+            all.extend(run.map(|it| it.doc_id << 1 | u64::from(it.is_cut)));
+        }
+        all.sort();
+        all.dedup_by_key(|it| *it >> 1);
+        all.into_iter().map(|it| (it >> 1, it & 1 == 1))
     }
 
     pub fn terms(&self, span: &Span) -> TermCursor<'_> {
         let postings = &self.0[span.field];
         let rest = postings.tree.range(span.items.clone());
         TermCursor { postings, field: span.field, rest, end: span.items.end, item: [0; ITEM_BYTES_MAX], term_bytes: 0 }
-    }
-}
-
-/// The last eight bytes of an item, as a big-endian number.
-#[inline(always)]
-fn last_bytes(item: PackedItem<'_, HEAD_BYTES>) -> u64 {
-    let part = item.part(0);
-    match (part.last_chunk(), part.first_chunk().zip(part.last_chunk())) {
-        (Some(last), _) => u64::from_be_bytes(*last),
-        (None, Some((first, last))) => {
-            // These two may overlap.
-            let [first, last] = [first, last].map(|half| u64::from(u32::from_be_bytes(*half)));
-            (item.prefix() << u32::BITS | first) << (8 * (part.len() - size_of::<u32>())) | last
-        }
-        (None, None) => part.iter().fold(item.prefix(), |bits, byte| bits << u8::BITS | u64::from(*byte)),
     }
 }
 
@@ -372,7 +404,8 @@ impl TermCursor<'_> {
     pub fn skip_term(&mut self) -> Span {
         let start = self.end - self.rest.len() - 1;
         self.skip_prefix(self.term_bytes + 1);
-        Span { field: self.field, items: start..self.end - self.rest.len(), is_cut: self.term_bytes == VALUE_BYTES_MAX }
+        let items = start..self.end - self.rest.len();
+        Span { field: self.field, items, is_cut: self.term_bytes == VALUE_BYTES_MAX, is_sorted: true }
     }
 
     /// Passes all terms that share so many first bytes with the current one.

@@ -3,11 +3,12 @@
 use std::cmp::Ordering;
 
 use super::bm25::Bm25;
-use super::candidates::{Matches, Verdict};
+use super::candidates::{Candidates, Matches, Verdict};
 use super::charge;
 use super::classic::ClassicScorer;
 use super::doc_id::only;
 use super::evaluate::{Evaluator, FAST_BYTES, paid_values, reads_words};
+use super::execute::expect_steps;
 use super::load::{Column, Loader, Match};
 use super::retrieval::{Retrieved, retrieve};
 use super::row::Row;
@@ -36,6 +37,8 @@ type OnMatch<'v, 'a> = &'v mut dyn FnMut(Match<'a>, Row<'_>, &mut Allowance) -> 
 /// What the consumer of the matches needs.
 struct Demand {
     reads_rows: bool,
+    /// Whether most known matches will only be counted.
+    skips_rows: bool,
     /// A match with a lower score is only counted.
     score_min: std::cell::Cell<f64>,
     /// For `KNN`, a farther one is not needed at all.
@@ -46,6 +49,7 @@ impl Demand {
     const fn new(reads_rows: bool) -> Self {
         Self {
             reads_rows,
+            skips_rows: false,
             score_min: std::cell::Cell::new(f64::NEG_INFINITY),
             distance_max: std::cell::Cell::new(f32::INFINITY),
         }
@@ -162,9 +166,10 @@ impl<'a> Search<'a> {
         };
         let column = source.map(|source| Column::new(self.keyspace, self.view.definition, source)).transpose()?;
         let mut best = TopN::new(count);
-        let demand = Demand::new(column.is_some());
         let is_by_score = column.is_none() && self.query.nearest.is_none();
         let has_bounds = matches!(self.plan.scorer, Scorer::Bm25 | Scorer::RelativeBm25);
+        let skips_rows = is_by_score && (count == 0 || has_bounds && self.query.scores_differ(&self.query.filter));
+        let demand = Demand { skips_rows, ..Demand::new(column.is_some()) };
         if is_by_score && count == 0 {
             demand.score_min.set(f64::INFINITY);
         }
@@ -206,7 +211,17 @@ impl<'a> Search<'a> {
     }
 
     fn retrieve(&self, allowance: &mut Allowance) -> SearchResult<Retrieved> {
-        retrieve(self.view, self.query, self.bm25, self.keyspace.postings_max(), allowance)
+        retrieve(self.keyspace, self.view, self.query, self.bm25, allowance)
+    }
+
+    /// About how many steps the rows of the candidates take.
+    fn steps_of_rows(&self, candidates: &Candidates, demand: &Demand) -> usize {
+        let vector_steps = self.query.nearest.as_ref().map_or(0, |nearest| nearest.probe.vector.len() / FAST_BYTES);
+        let Some(listed) = candidates.as_list() else {
+            return candidates.count_among(self.view.trees.row_count(), |_| true) * vector_steps;
+        };
+        let is_read = |verdict: &Verdict| !demand.skips_rows || verdict.matches != Matches::Yes;
+        listed.iter().filter(|(_, verdict)| is_read(verdict)).count() * (LOOKUP_STEPS + vector_steps)
     }
 
     /// Visits the matches among the candidates and the stale documents. Returns their number, including those that were only counted.
@@ -232,6 +247,7 @@ impl<'a> Search<'a> {
             };
             candidates = shortlist.nearest(nearest.count, &candidates, &mut judge, allowance)?.unwrap_or(candidates);
         }
+        expect_steps(self.keyspace, || Ok(self.steps_of_rows(&candidates, demand)))?;
         let scorer = self.plan.scorer;
         let mut classic = self
             .statistics

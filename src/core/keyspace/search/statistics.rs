@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::candidates::Matches;
 use super::charge;
 use super::evaluate::{matching_tags, occurs};
-use super::postings::{SPAN_STEPS, count_in};
+use super::postings::{SPAN_STEPS, count_in, reading_steps};
 use super::retrieval::POSTING_BYTES;
 use super::row::Row;
 use super::view::View;
@@ -81,14 +80,15 @@ impl Counter<'_> {
                 return Ok(postings.count_within(span, &view.current_ranges()) as u64);
             }
             Some(spans) if count_in(spans) <= self.postings_max => {
-                charge(count_in(spans) / 2)?;
+                charge(reading_steps(spans).min(count_in(spans) / 2))?;
                 allowance.borrow(count_in(spans) * POSTING_BYTES)?;
                 let mut is_current = view.current_filter();
                 let mut undecided = Vec::new();
-                for at in postings.list(spans).by_document().filter(|at| is_current(at[0].doc_id)) {
-                    match view.proof_of(&at[0]) {
-                        Matches::Yes => count += 1,
-                        _ => undecided.push(at[0].doc_id),
+                for (doc_id, is_cut) in postings.doc_ids(spans).filter(|(doc_id, _)| is_current(*doc_id)) {
+                    if is_cut || !view.is_unique(doc_id) {
+                        undecided.push(doc_id);
+                    } else {
+                        count += 1;
                     }
                 }
                 Some(undecided)

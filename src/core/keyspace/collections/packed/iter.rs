@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use super::Packed;
+use super::inner::Child;
 use super::leaf::{LEAF_BYTES_MAX, Leaf, PackedItem};
+use super::{Node, Packed, child_at};
 use crate::keyspace::collections::cache_lines::prefetch_span;
 
 /// The items of a range (see [`Packed::range`]).
@@ -73,6 +74,8 @@ impl<const PREFIX: usize, const PARTS: usize> ExactSizeIterator for Iter<'_, PRE
 pub struct ReadAhead<'a, const PREFIX: usize, const PARTS: usize> {
     tree: &'a Packed<PREFIX, PARTS>,
     leaf: Option<&'a Leaf>,
+    /// The leaves behind it in the same inner node.
+    siblings: &'a [Child],
     /// What remains in that leaf, and in the tree after it.
     items: Range<usize>,
     rest: Range<usize>,
@@ -81,23 +84,46 @@ pub struct ReadAhead<'a, const PREFIX: usize, const PARTS: usize> {
 impl<const PREFIX: usize, const PARTS: usize> Packed<PREFIX, PARTS> {
     pub fn read_ahead(&self, range: Range<usize>) -> ReadAhead<'_, PREFIX, PARTS> {
         debug_assert!(range.end <= self.len());
-        ReadAhead { tree: self, leaf: None, items: 0..0, rest: range }
+        ReadAhead { tree: self, leaf: None, siblings: &[], items: 0..0, rest: range }
     }
 }
 
-impl<const PREFIX: usize, const PARTS: usize> ReadAhead<'_, PREFIX, PARTS> {
+impl Packed<8, 1> {
+    /// The last eight bytes of each item of a range, as a big-endian number, one leaf at a time. All parts must be inline.
+    #[inline]
+    pub fn tails(&self, range: Range<usize>) -> impl Iterator<Item = impl Iterator<Item = u64>> {
+        let mut rest = self.read_ahead(range);
+        std::iter::from_fn(move || Some(rest.next_leaf()?.tails(rest.items.clone())))
+    }
+}
+
+impl<'a, const PREFIX: usize, const PARTS: usize> ReadAhead<'a, PREFIX, PARTS> {
     #[inline(never)]
-    fn next_leaf(&mut self) -> Option<()> {
-        let (leaf, at) = self.tree.leaf_of(self.rest.clone().next()?)?;
+    fn next_leaf(&mut self) -> Option<&'a Leaf> {
+        let mut at = self.rest.clone().next()?;
+        let (mut node, mut count) = (self.tree.root.as_ref()?, self.tree.len);
+        if let Some(next) = self.siblings.split_off_first() {
+            (node, at) = (&next.node, 0);
+        }
+        let leaf = loop {
+            match node {
+                Node::Leaf(leaf) => break leaf,
+                Node::Inner(children) => {
+                    let child = child_at(children, count, &mut at);
+                    (node, count) = (&children[child].node, children[child].count);
+                    self.siblings = &children[child + 1..];
+                }
+            }
+        };
         self.items = at..leaf.len().min(at + self.rest.len());
         self.rest.start += self.items.len();
-        if self.leaf.replace(leaf).is_some()
-            && let Some((next, _)) = self.tree.leaf_of(self.rest.start)
-        {
+        if self.leaf.replace(leaf).is_some() {
             prefetch_span(leaf.large_parts().as_ptr().addr(), size_of_val(leaf.large_parts()));
-            prefetch_span(next.place(), LEAF_BYTES_MAX);
+            if let Some(Child { node: Node::Leaf(next), .. }) = self.siblings.first() {
+                prefetch_span(next.count_address(), LEAF_BYTES_MAX);
+            }
         }
-        Some(())
+        Some(leaf)
     }
 }
 

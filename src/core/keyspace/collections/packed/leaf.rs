@@ -6,11 +6,13 @@
 //!
 //! Invariant: every element of `large` is either empty or used by exactly one part of one item.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::block::{Block, NUMBER_BYTES};
 use super::inner::Separator;
 use super::relocate::MovePart;
+use crate::keyspace::collections::cache_lines::prefetch_span;
 use crate::keyspace::collections::relocation::Relocation;
 
 /// A leaf is split before it would hold more items than this.
@@ -181,6 +183,27 @@ impl Leaf {
     pub fn item<const PREFIX: usize>(&self, at: usize) -> PackedItem<'_, PREFIX> {
         debug_assert!(at < self.len());
         PackedItem { bytes: &self.0.buffer()[self.0.start(at)..], block: &self.0 }
+    }
+
+    /// The last eight bytes of these items, each of which is a prefix of eight bytes and one inline part.
+    #[inline]
+    pub(super) fn tails(&self, items: Range<usize>) -> impl Iterator<Item = u64> {
+        let (buffer, mut start) = (self.0.buffer(), self.0.start(items.start));
+        self.0.ends().take(items.end).skip(items.start).map(move |end| {
+            let item = &buffer[std::mem::replace(&mut start, end)..end];
+            let [prefix, last] =
+                [item.first_chunk(), item.last_chunk()].map(|it| u64::from_be_bytes(*it.expect("it has a prefix")));
+            // The length of a short part takes one byte.
+            match 8 * (item.len() - size_of::<u64>() - 1) {
+                part_bits @ ..64 => prefix << part_bits | last & ((1 << part_bits) - 1),
+                _ => last,
+            }
+        })
+    }
+
+    /// Prefetches the start of each item. It pays only if they are few.
+    pub(super) fn prefetch_items(&self) {
+        self.0.ends().for_each(|end| prefetch_span(self.place() + end, 1));
     }
 
     pub(super) fn large_parts(&self) -> &[Option<Arc<[u8]>>] {
