@@ -22,7 +22,7 @@ mod overwrite;
 mod relocate;
 #[cfg(test)]
 mod tests;
-
+mod together;
 mod unshared;
 
 use std::ops::Range;
@@ -32,6 +32,7 @@ use inner::{Child, Children, Separator};
 pub use iter::Iter;
 use leaf::{LEAF_BYTES_MAX, Leaf};
 pub use leaf::{PackedItem, PackedPart};
+pub use together::TOGETHER_MAX;
 
 use super::cache_lines::prefetch_span;
 

@@ -18,7 +18,8 @@ use std::ops::Range;
 pub use layer::{Growth, ItemHash, Layer};
 pub use undo::BeforeInsertion;
 
-use crate::keyspace::collections::packed::{Packed, PackedPart};
+use crate::keyspace::collections::cache_lines::prefetch;
+use crate::keyspace::collections::packed::{Packed, PackedPart, TOGETHER_MAX};
 use crate::keyspace::collections::relocation::Relocation;
 
 pub const FILTER_BYTES_MAX: u64 = 64 << 20;
@@ -26,6 +27,8 @@ const LAYERS_MAX: usize = 1024;
 pub const PAGE_BYTES: usize = 256;
 /// A layer's row has its index as the prefix. A page's has its number in these low bits, below the layer's index plus one.
 const PAGE_NUMBER_BITS: u32 = 18;
+/// A filter with fewer rows is likely to be in the CPU's caches.
+const UNCACHED_ROWS_MIN: usize = 2048;
 /// What `BF.INFO` adds to the bits, for the filter and for each layer. A `DUMP` payload adds less.
 const FILTER_HEAD_BYTES: u64 = 32;
 const LAYER_HEAD_BYTES: u64 = 64;
@@ -162,8 +165,21 @@ impl Bloom {
         self.rows.find(page_prefix(layer, page), b"").is_some_and(|page| page.part(1)[byte] & mask != 0)
     }
 
+    /// Loads an item's first bits in the last layer into the CPU's caches.
+    fn prefetch_bits(&self, item: ItemHash) {
+        let Some(layer) = self.layers().next_back().filter(|_| self.rows.len() >= UNCACHED_ROWS_MIN) else { return };
+        let (mut pages, mut bytes, mut count) = ([0; TOGETHER_MAX], [0; TOGETHER_MAX], 0);
+        for (page, byte, _) in layer.bits_of(item).take(TOGETHER_MAX).map(place_of) {
+            pages[count] = page_prefix(self.totals.layers - 1, page);
+            bytes[count] = byte;
+            count += 1;
+        }
+        self.rows.find_together(&pages[..count], |at, page| prefetch(&page.part(1)[bytes[at]]));
+    }
+
     /// Adds an item unless it seems to be there, and returns whether it did. Counts the bits that it tests or sets.
     pub fn add(&mut self, item: ItemHash, tested: &mut usize) -> Result<bool, BloomError> {
+        self.prefetch_bits(item);
         if self.contains(item, tested) {
             return Ok(false);
         }

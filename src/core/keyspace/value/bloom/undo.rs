@@ -25,7 +25,8 @@ impl Bloom {
             return None;
         }
         let layers = self.totals.layers;
-        let bits = items.flat_map(|item| layer.bits_of(ItemHash::of(item)));
+        let bits =
+            items.map(ItemHash::of).inspect(|item| self.prefetch_bits(*item)).flat_map(|item| layer.bits_of(item));
         let unset_bits = bits.filter(|bit| !self.has_bit(layers - 1, *bit)).collect();
         Some(BeforeInsertion { layers, items: layer.items, unset_bits })
     }
