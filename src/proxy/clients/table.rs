@@ -271,6 +271,17 @@ impl<B: BackendState> ClientTable<B> {
         Some(id)
     }
 
+    /// Lets the pushes behind a client's only request overtake it.
+    #[cold]
+    pub(crate) fn let_pushes_pass(&mut self, requests: &mut Requests<B>, key: RequestKey, now: Moment) {
+        let id = requests[key].client;
+        self[id].unlist(requests, key);
+        self.deliver_ready(requests, id, now);
+        debug_assert!(self[id].oldest().is_none(), "it was the only request");
+        requests[key].next = RequestKey::NONE;
+        self[id].enlist(requests, key);
+    }
+
     fn deliver_ready(&mut self, requests: &mut Requests<B>, id: ClientId, now: Moment) {
         let client = &mut self.slab[id.index()];
         while let Some(key) = client.oldest().filter(|key| requests[*key].state == State::Ready) {

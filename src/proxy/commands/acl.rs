@@ -2,9 +2,10 @@
 
 use super::{Call, ConnectionAction, help};
 use crate::protocol::access::Denial;
-use crate::protocol::command::{Category, CommandError, CommandId, all_with_foreign, resolve, resolve_with_foreign};
+use crate::protocol::command::{Category, CommandError, CommandId, all_with_foreign, resolve_at, resolve_with_foreign};
 use crate::protocol::errors;
 use crate::proxy::process::{AclLogEntry, Credential, Incident, Seat, UsersSource};
+use crate::topology::Level;
 use crate::topology::config::DEFAULT_USER;
 use crate::topology::password::PasswordHash;
 use crate::topology::rules::Selector;
@@ -123,7 +124,7 @@ impl Call<'_, '_> {
         let Some(user) = self.context.users.get(name) else {
             return self.error_quoting("ERR User '", name, "' not found");
         };
-        let spec = match resolve(request).or_else(|_| resolve_with_foreign(request)) {
+        let spec = match resolve_at(request, Level::NEWEST).or_else(|_| resolve_with_foreign(request)) {
             Err(CommandError::WrongArity(spec)) if !spec.accepts(request.len()) => {
                 return self.reply.error(&errors::wrong_arity(spec.name));
             }

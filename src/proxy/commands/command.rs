@@ -78,7 +78,8 @@ impl Call<'_, '_> {
     fn command_get_keys(&mut self, with_flags: bool) {
         let request = self.args;
         let count = request.len() - 2;
-        let named = crate::protocol::command::lookup(request.get(2)).and_then(|spec| match count {
+        let command = crate::protocol::command::lookup(request.get(2)).filter(|spec| !spec.is_internal());
+        let named = command.and_then(|spec| match count {
             1 => Some(spec),
             _ => spec.subcommand(request.get(3)),
         });

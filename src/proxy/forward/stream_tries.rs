@@ -5,6 +5,7 @@
 //! Invariant: a try is its client's only request in flight, and no later one is accepted until it is answered.
 
 use super::Router;
+use super::answer::require_strong_reads;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, StreamRead, command_of};
@@ -12,7 +13,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::resp::reply_scan::{is_error, is_null};
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Misplaced, RequestKey};
-use crate::proxy::process::ClientId;
+use crate::proxy::process::{ClientId, CommandClass};
 use crate::proxy::routing::{Destination, KeyLocation, ShardMap};
 
 /// A client that keeps finding nothing tries once in this many reads plus one.
@@ -43,9 +44,11 @@ pub(super) fn try_as_read(
         StreamRead::parse(args, false, router.backend.enabled_level())
             .is_ok_and(|read| read.streams(args).all(|(_, after)| after != b"$" && after != b"+"))
     };
-    // A wait outlasts an outage, and a read would only add its deadline.
+    let client = &router.core.clients[id];
+    // A wait outlasts an outage, and a read would only add its deadline. `CLIENT CACHING` covers only the next request that is sent.
     let is_possible = spec.id == CommandId::XRead
-        && router.core.clients[id].is_answered()
+        && client.is_answered()
+        && client.session.tracking().is_none_or(|tracking| !tracking.is_caching)
         && router.backend.nodes.routing.leader_node(location.shard).is_some()
         && has_explicit_ids();
     if !is_possible {
@@ -74,12 +77,16 @@ pub fn block_if_empty(router: &mut Router, key: RequestKey, reply: &[u8]) -> boo
     let Some(Timeout(until)) = tries.current.take() else { return false };
     if !is_null(reply) && !is_error(reply) || planted::is(Bug::EmptyTryDelivered) {
         tries.last_skips = 0;
+        require_strong_reads(&mut router.core, id);
         return false;
     }
     tries.last_skips = SKIPS_MAX.min(2 * tries.last_skips + 1);
     tries.skips = tries.last_skips;
     if client.is_leaving() {
-        // Nothing behind a wait runs after a disconnect.
+        // It ends as a wait would, and nothing behind it runs.
+        let request = &mut router.core.requests[key];
+        request.delivery.muted |= client.omits_timeout || client.hangup.is_some();
+        request.class = CommandClass::Blocking;
         router.core.clients.close_after_replies(id);
         return false;
     }
@@ -96,6 +103,7 @@ pub fn block_if_empty(router: &mut Router, key: RequestKey, reply: &[u8]) -> boo
     let timeout = router.core.env.settings().limits.timeout(request.body().len());
     request.deadline.restart(router.core.env.now(), timeout);
     router.core.clients[id].end_await();
+    router.core.clients.let_pushes_pass(&mut router.core.requests, key, router.core.env.now());
     router.begin_wait(key, destination, until, None);
     true
 }

@@ -39,7 +39,9 @@ impl<B: BackendFeatures> Frontend<B> {
     fn expects_no_timeout(&self, id: ClientId) -> bool {
         let core = &self.router.core;
         let client = &core.clients[id];
-        let Some(key) = client.blocked.filter(|_| client.protocol() == ClientProtocol::Redis) else { return false };
+        // A blocking command that is being tried as a read is its client's only request.
+        let waiting = client.blocked.or_else(|| client.oldest());
+        let Some(key) = waiting.filter(|_| client.protocol() == ClientProtocol::Redis) else { return false };
         let is_like_redis = core.env.settings().outage_errors == OutageErrors::Redis;
         command_of(core.requests[key].body(), &mut Vec::new()).is_some_and(|(spec, args)| {
             spec.may_wait(args) && (is_like_redis || blocking_timeout(spec, args) == Ok(None))

@@ -100,6 +100,8 @@ impl<B: BackendFeatures> Frontend<B> {
         if waits && !client.codec.times_out_on_eof() || client.hangup == Some(Hangup::Broken) {
             return self.close_when_finished(id);
         }
+        // For a blocking command that is being tried as a read.
+        self.router.core.clients[id].omits_timeout |= !waits;
         self.close_when_answered(id);
     }
 

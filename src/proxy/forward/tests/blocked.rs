@@ -412,6 +412,13 @@ fn a_stream_read_uses_the_log_only_to_wait() {
     assert!(!read.is_write() && read.head.level == ReadLevel::Strong, "{read:?}");
     w.reply(node, &read, 20, POPPED);
     assert_eq!(w.read(c), POPPED);
+    w.level(c, ReadLevel::Session);
+    w.send(c, &["GET", &key_of(1, 1)]);
+    let node = w.only();
+    let read = w.take(node);
+    assert_eq!(read.head.level, ReadLevel::Strong, "the entry may refer to another shard's key");
+    w.reply(node, &read, 20, POPPED);
+    w.read(c);
 
     let (node, read) = follow(&mut w, c, "1-2");
     w.send(c, &["PING"]);
@@ -463,6 +470,26 @@ fn a_client_that_leaves_during_a_try_does_not_wait_and_nothing_behind_it_runs() 
         w.reply(node, &read, 20, NO_ENTRIES);
         w.tick(1);
         assert!(w.nodes.iter().all(|node| node.got.is_empty()));
+        assert!(w.closed == [c] && w.read(c).is_empty());
+        w.nothing_left();
+    }
+}
+
+#[test]
+fn an_empty_try_of_a_closing_client_ends_as_a_wait_would() {
+    for (timeout, is_drained, expected) in [("500", true, NO_ENTRIES), ("0", true, ""), ("500", false, "")] {
+        let mut w = World::new();
+        let c = w.client();
+        w.send(c, &["XREAD", "BLOCK", timeout, "STREAMS", &key_of(0, 1), "1-1"]);
+        let node = w.only();
+        let read = w.take(node);
+        if is_drained {
+            w.frontend.drain()
+        } else {
+            w.frontend.client_ended(c)
+        }
+        w.reply(node, &read, 20, NO_ENTRIES);
+        assert_eq!(w.read(c), expected, "BLOCK {timeout}");
         w.nothing_left();
     }
 }

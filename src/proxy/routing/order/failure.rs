@@ -41,6 +41,12 @@ fn is_last_of_pipeline<B: Backend>(router: &Router<B>, request: &Request<B>) -> 
     has_waited && request.next.some().is_none() && client.input().is_empty() && client.wants_input()
 }
 
+/// The outage that a request's error reports, if any.
+pub(super) fn outage_of<'a, B: Backend>(request: &Request<B>, error: &'a [u8]) -> Option<Outage<'a>> {
+    let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
+    Outage::of(error, is_script)
+}
+
 /// The shard that has failed a request, unless the request needed others too.
 fn only_shard_of<B: Backend>(router: &Router<B>, request: &Request<B>) -> Option<ShardIndex> {
     let is_elsewhere = |slot| router.backend.owner(slot) != Some(request.shard);
@@ -135,10 +141,9 @@ impl<B: Backend> Router<B> {
     #[cold]
     pub fn note_error<'a>(&mut self, key: RequestKey, error: &'a [u8]) -> Option<Outage<'a>> {
         let request = &self.core.requests[key];
-        let is_script = by_id(request.command.id()).is_some_and(|spec| spec.categories.has(Category::Scripting));
-        let outage = Outage::of(error, is_script)?;
-        let id = request.client;
         let whole = &self.core.requests[self.core.parent_of(key)];
+        let outage = outage_of(whole, error)?;
+        let id = request.client;
         let ends_pipeline = !by_id(whole.command.id()).is_some_and(has_no_effect) && !is_last_of_pipeline(self, whole);
         let shard = only_shard_of(self, request);
         if let Some(batch) = &mut self.core.clients[id].order.batch {

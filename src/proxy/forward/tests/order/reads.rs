@@ -323,6 +323,20 @@ fn a_hosted_read_takes_locks_after_two_flagged_tries_or_if_its_host_asks_for_the
 }
 
 #[test]
+fn a_hosted_script_that_returns_an_outage_code_of_its_own_is_not_taken_for_an_outage() {
+    let (mut w, c) = sent("all", "PING");
+    w.send_together(c, &format!("EVAL_RO return(1) 2 {} {}", key(0), key(1)));
+    w.nodes.iter_mut().for_each(|node| node.got.retain(is_checked));
+    for reply in ["*1\r\n$-1\r\n", "-TIMEOUT the lease has expired\r\n"] {
+        let node = w.only();
+        let got = w.take(node);
+        reply_at(&mut w, node, &got, 10, reply, false);
+    }
+    let node = w.only();
+    assert!(w.take(node).is_cross_shard(), "it is run again, like any script that fails");
+}
+
+#[test]
 fn each_stream_of_a_read_is_a_part() {
     let (mut w, c) = sent("all", &format!("XREAD STREAMS {} {} {} 0 1 2", key(0), key(1), key(2)));
     let [first, second, third] = [0, 1, 0].map(|node| w.take(node));
@@ -356,7 +370,7 @@ fn a_script_that_provably_only_reads_is_a_strong_read_which_a_pause_still_holds(
     let read = "return redis.call('GET', KEYS[1])";
     for (source, is_read) in [
         (read, true),
-        ("return redis.pcall('OBJECT', 'ENCODING', KEYS[1])", true),
+        ("return redis.pcall('OBJECT', 'IDLETIME', KEYS[1])", false),
         (&format!("#!lua\n{read}"), false),
         (&format!("redis.call('TIME') {read}"), false),
         (&format!("redis.call('PUBLISH', 'a', 'b') {read}"), false),

@@ -48,10 +48,14 @@ impl Analysis {
     }
 }
 
-/// `TIME` is no such command: only the log gives each call a later time than the previous one.
+/// `TIME` is no such command: only the log gives each call a later time than the previous one. Nor is `OBJECT`, which may fail only in the log.
 fn is_read(call: &HostCall) -> bool {
-    command_of(call)
-        .is_some_and(|spec| spec.flags.has(Flag::Read) && !spec.is_write() && spec.route != Route::Connection)
+    command_of(call).is_some_and(|spec| {
+        spec.flags.has(Flag::Read)
+            && !spec.is_write()
+            && spec.route != Route::Connection
+            && !spec.name.starts_with("object")
+    })
 }
 
 fn asks_for_count(call: &HostCall) -> bool {

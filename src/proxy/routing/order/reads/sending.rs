@@ -10,13 +10,13 @@ use crate::protocol::errors::{self, Cause};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::internal::transaction::{self, next_request};
 use crate::protocol::internal::txn::NEEDS_LOCKS;
-use crate::protocol::outage::Outage;
 use crate::protocol::resp::reply_scan::is_error;
 use crate::protocol::resp::request::Args;
 use crate::proxy::clients::{Answer, RequestKey, ScriptAnswer, State};
 use crate::proxy::process::{ClientId, ShardIndex};
 use crate::proxy::routing::backend::Backend;
 use crate::proxy::routing::cross_shard::Destination;
+use crate::proxy::routing::order::failure::outage_of;
 use crate::proxy::routing::route::KeyLocation;
 use crate::proxy::routing::router::Router;
 use crate::proxy::routing::scatter::{Scatter, SplitPlan};
@@ -224,7 +224,7 @@ pub fn hold_reply<B: Backend>(router: &mut Router<B>, key: RequestKey, body: &[u
     let run = router.core.clients[id].order.run.as_mut().expect("the client has a run");
     let reply = large.as_deref().unwrap_or(body);
     let outcome = match is_error(reply) {
-        true if Outage::of(reply, false).is_some() => Outcome::Failed,
+        true if outage_of(request, reply).is_some() => Outcome::Failed,
         // Only a coordinator knows whether an error ends the whole transaction. A script's error also belongs in the ACL log.
         true if run.read(number).coordinated.is_some() => Outcome::Unusable,
         _ if request.delivery.is_unchanged && reply == NEEDS_LOCKS => Outcome::Unusable,
