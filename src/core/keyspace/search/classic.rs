@@ -27,31 +27,38 @@ pub struct ClassicScorer<'a> {
     /// The text fields with their weights.
     fields: Vec<(usize, f64)>,
     all_terms: BTreeSet<usize>,
-    unrelated: UnrelatedWords,
+    recent: RecentWords,
 }
 
-/// Recent words that match no term of the query, so that they need not be stemmed again.
-#[derive(Default)]
-struct UnrelatedWords(Vec<[u8; 16]>);
+/// A set of terms, by their numbers modulo its width.
+type TermMask = u64;
 
-impl UnrelatedWords {
+fn mask_of(terms: impl Iterator<Item = usize>) -> TermMask {
+    terms.fold(0, |mask, term| mask | 1 << (term % TermMask::BITS as usize))
+}
+
+/// The terms that recent words match, so that those need not be stemmed again.
+#[derive(Default)]
+struct RecentWords(Vec<([u8; 16], TermMask)>);
+
+impl RecentWords {
     const COUNT: usize = 16 << 10;
 
-    /// Whether a word matches no term. `check` decides if that is not known.
-    fn has(&mut self, word: &[u8], has_stems: bool, check: impl FnOnce() -> bool) -> bool {
-        let mut entry = [0; 16];
-        let Some(bytes) = entry.get_mut(1..=word.len()) else { return false };
+    /// The terms that a word matches. `find` is called if they are not known.
+    fn terms_of(&mut self, word: &[u8], has_stems: bool, find: impl FnOnce() -> TermMask) -> TermMask {
+        let mut key = [0; 16];
+        let Some(bytes) = key.get_mut(1..=word.len()) else { return find() };
         bytes.copy_from_slice(word);
         // An unused entry starts with zero.
-        entry[0] = 1 + 2 * word.len() as u8 + u8::from(has_stems);
+        key[0] = 1 + 2 * word.len() as u8 + u8::from(has_stems);
         if self.0.is_empty() {
-            self.0 = vec![[0; 16]; Self::COUNT];
+            self.0 = vec![([0; 16], 0); Self::COUNT];
         }
-        let place = &mut self.0[xxh3_64(word) as usize % Self::COUNT];
-        if *place != entry && check() {
-            *place = entry;
+        let entry = &mut self.0[xxh3_64(word) as usize % Self::COUNT];
+        if entry.0 != key {
+            *entry = (key, find());
         }
-        *place == entry
+        entry.1
     }
 }
 
@@ -68,8 +75,8 @@ impl<'a> ClassicScorer<'a> {
         let evaluator = Evaluator::new(query, definition, None, &[]);
         let mean_length = statistics.mean_length(definition);
         let (fields, all_terms) = (definition.text_fields().collect(), (0..query.terms.len()).collect());
-        let unrelated = UnrelatedWords::default();
-        Self { scorer, query, definition, evaluator, idfs, mean_length, fields, all_terms, unrelated }
+        let recent = RecentWords::default();
+        Self { scorer, query, definition, evaluator, idfs, mean_length, fields, all_terms, recent }
     }
 
     /// The score of a row that matches.
@@ -166,10 +173,13 @@ impl<'a> ClassicScorer<'a> {
         self.evaluator.add_matched_terms(clause, row, &mut terms);
         let words = self.fields.iter().flat_map(|(field, _)| words_of(row, *field).map(|word| (word, *field)));
         let words = words.take_while(|_| !terms.is_empty() && meter::spend(1)).enumerate();
+        let wanted = mask_of(terms.iter().copied());
+        let are_masks_exact = self.all_terms.len() <= TermMask::BITS as usize;
         let mut matches = |word: &[u8], field: usize| {
             let has_stems = !self.definition.fields[field].has(FieldFlag::NoStem);
-            let is_unrelated = || self.evaluator.term_of(word, field, &self.all_terms).is_none();
-            !self.unrelated.has(word, has_stems, is_unrelated) && self.evaluator.term_of(word, field, &terms).is_some()
+            let find = || mask_of(self.evaluator.terms_of(word, field, &self.all_terms));
+            self.recent.terms_of(word, has_stems, find) & wanted != 0
+                && (are_masks_exact || self.evaluator.terms_of(word, field, &terms).next().is_some())
         };
         words.filter(|(_, (word, field))| matches(word, *field)).map(|(position, _)| position).collect()
     }

@@ -164,15 +164,15 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// The first of some terms that matches one word of a field.
-    pub fn term_of(&self, word: &[u8], field: usize, terms: &BTreeSet<usize>) -> Option<usize> {
+    /// Those of some terms that match one word of a field.
+    pub fn terms_of(&self, word: &[u8], field: usize, terms: &BTreeSet<usize>) -> impl Iterator<Item = usize> {
         const STEM_STEPS: usize = 16;
         let has_stems = !self.definition.fields[field].has(FieldFlag::NoStem);
-        let stem = LazyCell::new(|| {
+        let stem = LazyCell::new(move || {
             (word.len() >= STEMMED_BYTES_MIN && meter::spend(STEM_STEPS))
                 .then(|| self.definition.language.stem(word))?
         });
-        terms.iter().copied().take_while(|_| meter::spend(1)).find(|term| match &self.query.terms[*term] {
+        terms.iter().copied().take_while(|_| meter::spend(1)).filter(move |term| match &self.query.terms[*term] {
             Term::Word(wanted) => wanted.forms(has_stems).any(|(form, needle)| match form {
                 Form::Spelling => word == needle.term(),
                 Form::Stem => stem.as_deref() == Some(needle.term()),

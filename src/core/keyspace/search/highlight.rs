@@ -50,7 +50,7 @@ impl Search<'_> {
                 let indexed = words.filter(|(_, word)| !word.is_empty() && !definition.is_stop_word(word));
                 for (position, (bytes, word)) in indexed.enumerate() {
                     charge(1)?;
-                    if let Some(term) = evaluator.term_of(&word, field, &terms) {
+                    if let Some(term) = evaluator.terms_of(&word, field, &terms).next() {
                         allowance.add(4 * size_of::<MarkedWord>())?;
                         marked.push(MarkedWord { bytes, position, term });
                     }

@@ -339,7 +339,8 @@ impl Postings {
         let mut all = Vec::with_capacity(if filter.is_some() { 0 } else { count_in(spans) });
         for run in spans.iter().flat_map(|span| self.runs(span)) {
             match filter {
-                Some(filter) => all.extend(run.filter(|it| filter.may_have(it.doc_id))),
+                // `extend` would call `next` for each, which is not inlined.
+                Some(filter) => run.filter(|it| filter.may_have(it.doc_id)).for_each(|it| all.push(it)),
                 None => all.extend(run),
             }
         }

@@ -87,6 +87,13 @@ impl Block {
         self.buffer().as_rchunks().1.iter().rev().take(self.len()).map(|end| usize::from(u16::from_ne_bytes(*end)))
     }
 
+    /// Where each of these items ends.
+    #[inline]
+    pub fn ends_of(&self, items: std::ops::Range<usize>) -> impl Iterator<Item = usize> {
+        let ends = self.buffer().as_rchunks().1;
+        ends[ends.len() - items.end..ends.len() - items.start].iter().rev().map(|end| u16::from_ne_bytes(*end).into())
+    }
+
     pub fn item_bytes(&self) -> usize {
         self.start(self.len()) - NUMBER_BYTES
     }

@@ -189,16 +189,19 @@ impl Leaf {
     #[inline]
     pub(super) fn tails(&self, items: Range<usize>) -> impl Iterator<Item = u64> {
         let (buffer, mut start) = (self.0.buffer(), self.0.start(items.start));
-        self.0.ends().take(items.end).skip(items.start).map(move |end| {
-            let item = &buffer[std::mem::replace(&mut start, end)..end];
-            let [prefix, last] =
-                [item.first_chunk(), item.last_chunk()].map(|it| u64::from_be_bytes(*it.expect("it has a prefix")));
-            // The length of a short part takes one byte.
-            match 8 * (item.len() - size_of::<u64>() - 1) {
-                part_bits @ ..64 => prefix << part_bits | last & ((1 << part_bits) - 1),
-                _ => last,
-            }
-        })
+        self.0.ends_of(items).map(
+            #[inline(always)]
+            move |end| {
+                let item = &buffer[std::mem::replace(&mut start, end)..end];
+                let prefix = u64::from_be_bytes(*item.first_chunk().expect("it has a prefix"));
+                let last = u64::from_be_bytes(*item.last_chunk().expect("it has a prefix"));
+                // The length of a short part takes one byte.
+                match 8 * (item.len() - size_of::<u64>() - 1) {
+                    part_bits @ ..64 => prefix << part_bits | last & ((1 << part_bits) - 1),
+                    _ => last,
+                }
+            },
+        )
     }
 
     /// Prefetches the start of each item. It pays only if they are few.

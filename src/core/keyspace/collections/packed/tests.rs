@@ -306,3 +306,28 @@ fn items_with_equal_prefixes_are_found_wherever_their_parts_differ() {
     assert_eq!(check_node(root, true), (model.len(), 2));
     check_lows(&tree, root, 0);
 }
+
+#[test]
+fn tails_are_the_last_eight_bytes_of_items_of_any_length() {
+    let mut tree = Packed::<8, 1>::default();
+    let bytes = |number: u64| Vec::from_iter((0..8 + number % 12).map(|at| (number * 31 + at) as u8));
+    for item in (0..5000).map(bytes) {
+        let (head, part) = item.split_first_chunk().unwrap();
+        tree.push(u64::from_be_bytes(*head), &[PackedPart::from(part)]);
+    }
+    for range in [0..5000, 17..4001, 4999..5000, 30..30] {
+        let expected = range.clone().map(|at| u64::from_be_bytes(*bytes(at as u64).last_chunk().unwrap()));
+        assert!(tree.tails(range).flatten().eq(expected));
+    }
+}
+
+#[test]
+fn items_that_are_found_together_are_those_that_exist() {
+    let mut tree = Map::default();
+    for prefix in (0..40_000_u64).step_by(2) {
+        tree.push(prefix, &[PackedPart::from(&b""[..]), PackedPart::from(&prefix.to_be_bytes()[..])]);
+    }
+    let mut found = Vec::new();
+    tree.find_together(&[39_998, 7, 0, 50_000, 2024], |at, item| found.push((at, item.prefix())));
+    assert_eq!(found, [(0, 39_998), (2, 0), (4, 2024)]);
+}
