@@ -279,7 +279,7 @@ fn opens_and_answers(sample: &Path, expected: &[Json]) {
     let first = Revived::start(dir.path());
     let mut connection = first.connect();
     answers_are_as_written(&mut connection, expected);
-    await_level(dir.path(), 8);
+    await_level(dir.path(), if sample.ends_with("10") { 9 } else { 8 });
     still_there("metrics.txt", &[], || first.admin.iter().flat_map(|address| metric_types(address)).collect());
     // The list is that of the plain samples. In the releases too, these keys depend on the feature level and on the configuration.
     let absent: &[&str] = if sample.to_string_lossy().ends_with("-plain") {

@@ -11,7 +11,7 @@ trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -r "$work"' EXIT
 cd "$work"
 node_flags=()
 
-unpack() { tar -xJf "$here/../$1/data.tar.xz" shards.toml n1 n2 n3; }
+unpack() { tar -xJf "$here/../$1/data.tar.xz" --wildcards 'shards.*' n1 n2 n3; }
 patiently() {
   for _ in $(seq 1000); do "$@" >said 2>&1 && return || sleep 0.3; done
   cat said >&2
@@ -67,7 +67,7 @@ finish() {
     echo "these snapshots cover entries that must be in the log alone: use a release build on an idle machine" >&2
     exit 1
   fi
-  tar -cJf "$here/data.tar.xz" shards.toml n1 n2 n3 backup
+  tar -cJf "$here/data.tar.xz" shards.* n1 n2 n3 backup
   { echo '['; sed '$!s/$/,/' expected; echo ']'; } >"$here/expected.json"
 }
 decisions() { "$pontoon" autopilot log | grep -c " $1 " || true; }
