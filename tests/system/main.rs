@@ -39,3 +39,4 @@ mod upgrade;
 mod upgrade_forms;
 mod upgrade_memory;
 mod upgrade_search;
+mod upgrade_steps;

@@ -17,31 +17,35 @@ const PROXY_LINE: &str =
     "proxy --name p --listen 0.0.0.0:6379 --replica-listen 0.0.0.0:6380 --memcached-listen 0.0.0.0:11211";
 
 /// A host with its own copy of the file.
-struct Machine {
-    host: Host,
-    dir: tempfile::TempDir,
+pub struct Machine {
+    pub host: Host,
+    pub dir: tempfile::TempDir,
 }
 
 impl Machine {
     fn new(number: u8) -> Self {
-        let dir = tempfile::tempdir().unwrap();
         let text =
             format!("version = 1\n[[node]]\nname = 'n1'\naddr = '{NODE}'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n");
+        Self::with_config(number, &text)
+    }
+
+    pub fn with_config(number: u8, text: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("shards.toml"), text).unwrap();
         Self { host: Host::new(number), dir }
     }
 
-    fn command(&self, program: &str, line: &str) -> Command {
+    pub fn command(&self, program: &str, line: &str) -> Command {
         let mut command = self.host.command(program);
         command.args(line.split(' ')).current_dir(&self.dir);
         command
     }
 
-    fn start(&self, program: &str, line: &str) -> Process {
+    pub fn start(&self, program: &str, line: &str) -> Process {
         Process::start_command(&mut self.command(program, line), &self.dir.path().join("log")).unwrap()
     }
 
-    fn run(&self, line: &str) -> Output {
+    pub fn run(&self, line: &str) -> Output {
         self.command(program(), line).output().unwrap()
     }
 
@@ -53,7 +57,7 @@ impl Machine {
         });
     }
 
-    fn secret(&self) -> PathBuf {
+    pub fn secret(&self) -> PathBuf {
         self.dir.path().join("shards.secret")
     }
 }
