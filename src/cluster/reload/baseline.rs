@@ -2,6 +2,7 @@
 //!
 //! The text is saved in a hidden file beside the copy, where all processes and commands that use the copy find it, also after a restart.
 //! A process that cannot write there uses a directory of its own, or else only its memory. Without a baseline, nothing is refused.
+//! A baseline of another cluster refuses every edit, because a stale address may have led the copy here.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -73,13 +74,29 @@ impl Baseline {
     /// Why this edit of the copy is refused, if it would undo a change that was accepted since the copy was current.
     pub fn refusal(&self, catalog: &Catalog, edit: &ShardsConfig) -> Option<String> {
         let version = catalog.version;
-        let baseline = self.newest(catalog).filter(|_| may_be_stale(catalog, edit))?;
+        let Some(baseline) = may_be_stale(catalog, edit).then(|| self.newest(catalog))? else {
+            return self.is_foreign(catalog).then(|| {
+                format!(
+                    "this copy was last current in another cluster than {}, so correct its addresses. To apply it to this \
+                     cluster, add the line `base = {version}` below `version`",
+                    catalog.cluster
+                )
+            });
+        };
         let changes = named(edit.undoes(&baseline, &catalog.accepted()?))?;
         Some(format!(
             "this copy was last current at version {}, and the edit would undo {changes}: {REDO_AND_RAISE}. To undo that on \
              purpose, add the line `base = {version}` below `version`",
             baseline.version
         ))
+    }
+
+    /// Whether its saved text is from a cluster that is neither this one nor the one that this was restored from.
+    fn is_foreign(&self, catalog: &Catalog) -> bool {
+        let own = Vec::from_iter(catalog.restored_from.into_iter().chain([catalog.cluster]).map(heading));
+        let is_own = |text: &[u8]| own.iter().any(|heading| text.starts_with(heading.as_bytes()));
+        let mut saved = self.paths.iter().filter_map(|path| read_small(path).bytes().ok().map(is_own)).peekable();
+        saved.peek().is_some() && !saved.any(|is_own| is_own)
     }
 
     /// A baseline of another cluster, or from before a revert, says nothing about this one.
@@ -145,7 +162,10 @@ mod tests {
         for head in ["version = 4\nbase = 3", "# Helm generates this file: change the values.\nversion = 4"] {
             assert_eq!(start().refusal(&catalog, &file(head, &["default"])), None);
         }
-        assert_eq!(start().refusal(&Catalog { cluster: ClusterId(2), ..catalog.clone() }, &stale), None);
+        let other = Catalog { cluster: ClusterId(2), ..catalog.clone() };
+        assert!(start().refusal(&other, &stale).unwrap().contains("in another cluster"));
+        assert_eq!(start().refusal(&other, &file("version = 4\nbase = 3", &["default"])), None);
+        assert_eq!(start().refusal(&Catalog { restored_from: Some(catalog.cluster), ..other }, &stale), None);
         start().record(catalog.cluster, &accepted);
         assert_eq!(start().refusal(&catalog, &stale), None, "the copy was current");
     }

@@ -391,6 +391,14 @@ pub fn evicted_quota(database: u8) -> String {
     )
 }
 
+/// CONFIG SET of a `maxmemory-policy` that would evict keys from the databases of a user that has its own.
+pub fn evicted_user(user: &str) -> String {
+    format!(
+        "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - user {user} has databases of its own, so \
+         first list the databases that may lose keys under `evict` in shards.toml"
+    )
+}
+
 /// CONFIG SET of a `maxmemory` that a cluster with `disk` cannot have.
 pub fn outside_disk_limit(disk_bytes: u64) -> String {
     format!(

@@ -57,6 +57,9 @@ impl MemoryPoll {
         }
         let present = total(catalog, links);
         let config = wanted(request, &present)?;
+        if let Some(user) = catalog.and_then(|catalog| catalog.user_exposed_by(config)) {
+            return Err(errors::evicted_user(&user));
+        }
         let reports = || responses(links, self.number).flatten();
         if present.config == config && reports().next().is_some() && reports().all(|report| report.config == config) {
             Ok(None)

@@ -358,6 +358,14 @@ impl Manifest {
         self.writers.drain(..self.writers.iter().rposition(|(from, _)| *from <= first).unwrap_or(0));
     }
 
+    /// Whether it has restore points that this retention period would have dropped when the newest full copy was taken.
+    pub(super) fn has_kept_more_than(&self, keep_ms: u64) -> bool {
+        let Some(newest) = self.spans.last().and_then(|span| span.copies.last()) else { return false };
+        let mut kept = self.clone();
+        kept.keep_from(newest.first_ms().saturating_sub(keep_ms));
+        kept.spans != self.spans
+    }
+
     /// Those of these objects that can be removed: expired ones, and those left by a crash.
     pub(super) fn others(&self, mut found: Vec<String>, now_ms: u64) -> Vec<String> {
         if found.is_empty() || self.orphans_until_ms.is_some_and(|until_ms| now_ms < until_ms) {

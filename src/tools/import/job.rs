@@ -43,6 +43,8 @@ const KEPT_REASON: &str = "the cluster already had the key";
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a waiting thread checks whether it should stop.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long an operation is retried while the source refuses writes.
+const URGENT_RETRIES_MAX: Duration = Duration::from_secs(20);
 /// The burst that the rate limit allows.
 const BURST: Duration = Duration::from_millis(50);
 
@@ -72,6 +74,8 @@ pub struct ImportJob {
     is_stopping: AtomicBool,
     /// Set by the import itself, which may then continue with another method.
     is_halted: AtomicBool,
+    /// Set while a cutover has fenced the source, whose clients then wait for the import.
+    is_urgent: AtomicBool,
     /// Whether an earlier run may have written keys.
     is_resumed: AtomicBool,
     /// The time at which the rate limit will have covered all bytes sent so far.
@@ -126,6 +130,7 @@ impl ImportJob {
             claimed: AtomicU32::new(0),
             is_stopping: AtomicBool::new(false),
             is_halted: AtomicBool::new(false),
+            is_urgent: AtomicBool::new(false),
             is_resumed: AtomicBool::new(false),
         })
     }
@@ -433,6 +438,7 @@ impl ImportJob {
         mut attempt: impl FnMut(&mut RespConnection) -> Result<T>,
     ) -> Result<T> {
         let (mut has_waited, mut backoff, mut server) = (false, RetryBackoff::default(), Cow::Borrowed(server));
+        let mut urgent_since = None;
         loop {
             if has_waited && let Some(successor) = find_successor()?.filter(|it| it.address != server.address) {
                 self.meter.set_trouble(&server.address, None);
@@ -453,6 +459,13 @@ impl ImportJob {
                     return Err(with_login_advice(error.context(format!("{} refuses", server.address)), side));
                 }
                 Err(error) if error.is::<ErrorReply>() || error.is::<std::io::Error>() => {
+                    let now = self.clock.now();
+                    urgent_since = self.is_urgent.load(Relaxed).then(|| urgent_since.unwrap_or(now));
+                    if urgent_since.is_some_and(|since| now.since(since) > URGENT_RETRIES_MAX) {
+                        return Err(
+                            error.context(format!("{} has not served for {URGENT_RETRIES_MAX:?}", server.address))
+                        );
+                    }
                     self.meter.set_trouble(&server.address, Some(error.root_cause().to_string()));
                 }
                 Err(error) => return Err(error),
@@ -464,6 +477,11 @@ impl ImportJob {
 
     pub fn stop(&self) {
         self.is_stopping.store(true, Relaxed);
+    }
+
+    /// Sets whether a server that does not answer soon fails the import, instead of delaying it.
+    pub fn set_urgent(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Relaxed);
     }
 
     /// Like `stop`, but reversible.

@@ -53,6 +53,19 @@ fn a_restore_keeps_the_password_and_the_eviction_policy() {
 }
 
 #[test]
+fn a_restore_does_not_let_a_policy_reach_the_databases_that_it_spared() {
+    let old = Cluster::start_with(1, &(config_text(1, &free_ports(1), &[&[1]]) + "[memory]\nevict = [0, 2]\n"), &[]);
+    assert_eq!(client(&old).ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    let dir = old.data("backup");
+    let url = dir.to_str().unwrap();
+    done(&old.run(&["backup", url]));
+    let new = Cluster::before_init(program(), 1, &config_text(1, &free_ports(1), &[&[1]]), &[]);
+    refused(&new.run(&["restore", url]), "`evict = [0,");
+    old.end();
+    new.abandon();
+}
+
+#[test]
 fn a_restore_names_the_writes_after_its_latest_point() {
     let mut old = Cluster::start(2, &[&[1], &[2]], &[]);
     let dir = old.data("backup");

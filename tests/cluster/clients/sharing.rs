@@ -164,3 +164,12 @@ fn a_quota_stops_every_way_of_adding_data_but_no_reshard() {
     assert!((1500..2900).contains(&refused), "{refused}");
     cluster.end();
 }
+
+#[test]
+fn config_set_cannot_turn_on_eviction_for_a_users_own_database() {
+    let cluster = start(1, &[&[1]], "");
+    log_in(&cluster, "jobs", &add_user(&cluster, "jobs --db 1"));
+    let refusal = in_database(&cluster, 0).ask("CONFIG SET maxmemory-policy allkeys-lru");
+    assert!(refusal.contains("user jobs has databases of its own") && refusal.contains("`evict`"), "{refusal}");
+    cluster.end();
+}

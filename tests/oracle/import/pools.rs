@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::fixture::{Importer, ask, assert_equal, await_answer, contents, say};
-use crate::support::{Cluster, RedisServer, Stop};
+use crate::support::{Cluster, RedisServer, Stop, until_true};
 
 #[test]
 fn several_servers_share_a_database_and_switch_together() {
@@ -75,5 +75,25 @@ fn a_server_that_has_restarted_empty_is_noticed_whichever_one_asks_for_a_new_cop
     sources[1].restart();
     Importer::start(&cluster, &line).ends(1, "--allow-shrink");
     assert_eq!(contents(&mut ours, 0..1).len(), 5);
+    cluster.end();
+}
+
+#[test]
+fn a_server_that_dies_behind_the_fence_does_not_keep_the_others_fenced() {
+    let (cluster, mut sources) = (Cluster::start(1, &[&[1]], &[]), [(); 2].map(|()| RedisServer::configured("")));
+    let mut theirs = sources.each_ref().map(RedisServer::connect);
+    let fill = "for i = 1, 30000 do redis.call('SET', i, i) end";
+    redis::cmd("EVAL").arg(fill).arg(0).exec(&mut theirs[0]).unwrap();
+    say(&mut theirs[1], "SET other 1");
+    let line = sources.each_ref().map(RedisServer::url).join(" ");
+    let importer = Importer::start(&cluster, &format!("{line} --switch --compare"));
+    until_true("the fence", || ask(&mut theirs[1], "DEL none").is_err());
+    say(&mut theirs[0], "CONFIG RESETSTAT");
+    until_true("the comparison", || {
+        redis::cmd("INFO").arg("commandstats").query::<String>(&mut theirs[0]).unwrap().contains("cmdstat_dump")
+    });
+    sources[0].kill();
+    importer.ends(1, "may refuse writes until");
+    say(&mut theirs[1], "SET other 2");
     cluster.end();
 }

@@ -106,8 +106,11 @@ fn a_starting_proxy_uses_only_a_mapping_that_the_stored_keys_fit() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("shards.toml");
     std::fs::write(&path, file(2, "", &groups)).unwrap();
-    let declined = cli::run(&["proxy", "--listen", "127.0.0.1:0", "--config", path.to_str().unwrap()]);
-    assert!(cli::err(&declined).contains("--trust-mapping"), "{declined:?}");
+    for _ in ["in database 0", "in database 3"] {
+        let declined = cli::run(&["proxy", "--listen", "127.0.0.1:0", "--config", path.to_str().unwrap()]);
+        assert!(cli::err(&declined).contains("--trust-mapping"), "{declined:?}");
+        servers.iter().for_each(|server| assert_eq!(server.client().ask("SWAPDB 0 3"), "+OK"));
+    }
 
     // The keys are moved, and the first proxy's saved copy is now the outdated one.
     servers.iter().for_each(|server| assert_eq!(server.client().ask("FLUSHALL"), "+OK"));

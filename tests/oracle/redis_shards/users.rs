@@ -93,7 +93,7 @@ fn edits_keep_the_form_of_the_file_and_mistakes_change_nothing() {
     assert_eq!(user(&path, &line).unwrap(), "");
     let before = read();
     let tail = "rules = \"on #5e88… ~shop:* %R~prices:* &shop:* +@all -@admin -@dangerous +info +config|get +role \
-                -function|load -function|delete -function|flush -function|restore\"\r\nconnections = 5\r\n";
+                -script|flush -function|load -function|delete -function|flush -function|restore\"\r\nconnections = 5\r\n";
     assert!(
         before.starts_with("\u{feff}version = 2\r\n[[shard]] # ours\r\n") && masked(&before).ends_with(tail),
         "{before}"

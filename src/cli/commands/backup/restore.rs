@@ -143,6 +143,7 @@ impl EmptyNodes {
         check_databases(&slots, manifest.spread, self.config.spread)?;
         settings::check_guards(manifest.config.as_deref(), &self.config, &args.url)?;
         let memory = self.memory(manifest);
+        settings::check_eviction(manifest.config.as_deref(), &self.config, memory)?;
         let allows_eviction = args.allow_eviction && memory.policy.evicts();
         let may_count_prices = !allows_eviction
             && !memory.has_disk()

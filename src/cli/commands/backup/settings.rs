@@ -4,7 +4,7 @@
 use anyhow::bail;
 
 use crate::protocol::prose::named;
-use crate::topology::config::{Risk, unconfirmed_opening};
+use crate::topology::config::{MemoryConfig, Risk, unconfirmed_opening};
 use crate::topology::{ShardsConfig, ShardsFile};
 
 const OPEN: &str = "the new cluster is open: clients need no password";
@@ -27,6 +27,19 @@ pub fn check_guards(old: Option<&str>, new: &ShardsConfig, url: &str) -> anyhow:
         Some(reason) => bail!("shards.toml protects the data less than that of the backed-up cluster: {reason}"),
         None => Ok(()),
     }
+}
+
+/// Refuses settings under which databases would lose keys that the old cluster protected, or that belong to a user.
+pub fn check_eviction(old: Option<&str>, new: &ShardsConfig, memory: MemoryConfig) -> anyhow::Result<()> {
+    let listed = parsed(old).and_then(|old| old.memory.evict);
+    if memory.evicts_anywhere() && (listed.is_some() || new.users.confined().is_some()) {
+        let example = listed.map_or_else(|| "0".to_owned(), |databases| databases.to_string());
+        bail!(
+            "the policy {} would remove keys from all databases: list those of the caches in [memory], as in `evict = [{example}]`",
+            memory.policy.name()
+        );
+    }
+    Ok(())
 }
 
 /// One warning for each setting that is not restored. `old` is the text of the backed-up file.

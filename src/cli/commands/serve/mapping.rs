@@ -11,6 +11,7 @@ use anyhow::{Result, anyhow};
 use crate::cluster::reload::accepted::AcceptedFile;
 use crate::cluster::reload::config_file::load_known;
 use crate::cluster::security::tls_client;
+use crate::net::resp_client::server_info::ServerInfo;
 use crate::net::resp_client::{Endpoint, Limits};
 use crate::tools::import::connection::is_refusal;
 use crate::tools::import::redis::scan::scan_page;
@@ -150,11 +151,15 @@ fn sample_server(group: &GroupConfig, server: &HostPort) -> Result<Vec<Slot>> {
     let tls = group.tls.as_ref().map(|tls| tls_client(&address, tls.directory.as_deref())).transpose()?;
     let login = group.login.iter().flat_map(|login| login.words().split_off(1)).map(Vec::from).collect();
     let mut connection = Endpoint { address, login, tls, limits: LIMITS }.connect()?;
+    // The login may lack the right to `INFO`.
+    let used =
+        ServerInfo::ask(&mut connection, "keyspace").ok().and_then(|info| info.databases().find(|(_, keys)| *keys > 0));
+    let database = used.map_or(0, |(number, _)| number);
     let (mut slots, mut cursor) = (Vec::new(), Some("0".to_owned()));
     for _ in 0..PAGES_MAX {
         let Some(from) = cursor else { break };
         let names;
-        (cursor, names) = scan_page(&mut connection, 0, &from)?;
+        (cursor, names) = scan_page(&mut connection, database, &from)?;
         slots.extend(names.iter().map(|name| Slot::of_key(name)));
     }
     Ok(slots)

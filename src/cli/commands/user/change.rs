@@ -13,8 +13,9 @@ use crate::topology::rules::UserRules;
 /// Default rules that client libraries work with: pools send `PING` and `CLIENT SETNAME`, pipelines `MULTI`, and ioredis waits for `INFO`.
 /// Some libraries read settings with `CONFIG GET`. Sentinel clients check their master with `ROLE`.
 pub const APPLICATION: &str = "on +@all -@admin -@dangerous +info +config|get +role";
-/// All users share one set of functions, which run with their callers' rights. So these commands reach beyond any key rule.
-const FUNCTION_CHANGES: [&str; 4] = ["function|load", "function|delete", "function|flush", "function|restore"];
+/// All users share the scripts, and the functions, which run with their callers' rights. So these commands reach beyond any key rule.
+const CODE_CHANGES: [&str; 5] =
+    ["script|flush", "function|load", "function|delete", "function|flush", "function|restore"];
 /// Password hashes are fast and unsalted, so a generated password must be too long to brute-force.
 pub const PASSWORD_BITS: usize = 256;
 
@@ -79,7 +80,7 @@ fn find<'a>(users: &'a mut [UserConfig], name: &str) -> anyhow::Result<&'a mut U
 }
 
 /// Without key rules, a new user gets all keys. Without channel rules, it gets the channels that match its read-write key patterns.
-/// With key rules, it cannot change functions, unless its rules say so.
+/// With key rules, it cannot change functions or flush scripts, unless its rules say so.
 fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<String>> {
     apply(user, settings)?;
     let words = settings.rules.join(" ").to_ascii_lowercase();
@@ -92,8 +93,9 @@ fn add(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<Option<
         root.channels =
             root.keys.iter().filter(|keys| keys.read && keys.write).map(|keys| keys.pattern.clone()).collect();
     }
-    if !rules.root.all_keys && !["+@all", "allcommands", "+function"].into_iter().any(says) {
-        for command in FUNCTION_CHANGES.into_iter().filter(|command| !says(&format!("+{command}"))) {
+    if !rules.root.all_keys && !["+@all", "allcommands"].into_iter().any(says) {
+        let is_granted = |name: &str| name.split('|').take(1).chain([name]).any(|it| says(&format!("+{it}")));
+        for command in CODE_CHANGES.into_iter().filter(|command| !is_granted(command)) {
             *rules = rules.clone().with(&format!("-{command}"))?;
         }
     }
@@ -123,8 +125,8 @@ fn apply(user: &mut UserConfig, settings: &UserSettings) -> anyhow::Result<()> {
     let limit = |given: Option<u64>, before| given.or(before).filter(|limit| *limit > 0);
     let databases = DatabaseSet::from_iter(settings.databases.iter().copied());
     if !databases.is_empty() {
-        let denials = FUNCTION_CHANGES.map(|command| format!("-{command}")).join(" ");
-        user.rules = user.rules.clone().with(&format!("db={databases} -script|flush {denials}"))?;
+        let denials = CODE_CHANGES.map(|command| format!("-{command}")).join(" ");
+        user.rules = user.rules.clone().with(&format!("db={databases} {denials}"))?;
     }
     user.rules = user.rules.clone().with(&settings.rules.join(" "))?;
     ensure!(

@@ -225,7 +225,7 @@ impl Catalog {
         {
             return refused(reason);
         }
-        if let Some(reason) = self.removed_disk(wanted.memory).or_else(|| self.new_unitless_limit(wanted)) {
+        if let Some(reason) = self.memory_refusal(wanted) {
             return refused(reason);
         }
         if wanted.placement.is_some() && self.drops_all_nodes(wanted) {

@@ -63,8 +63,15 @@ impl Catalog {
         Some((u128::from(quota_bytes) * u128::from(slots)).div_ceil(SLOT_COUNT as u128) as u64)
     }
 
+    /// Why a file is refused for what it does to the memory settings.
+    pub(super) fn memory_refusal(&self, wanted: &ShardsConfig) -> Option<String> {
+        self.removed_disk(wanted.memory)
+            .or_else(|| self.new_unitless_limit(wanted))
+            .or_else(|| self.missing_evict(wanted))
+    }
+
     /// Why a file is refused, if it removes `disk`. Shards that keep data on disk cannot go back.
-    pub(super) fn removed_disk(&self, filed: MemoryConfig) -> Option<String> {
+    fn removed_disk(&self, filed: MemoryConfig) -> Option<String> {
         (self.memory.config.has_disk() && !filed.has_disk()).then(|| {
             "`disk` in [memory] can be changed but not removed: to keep all data in memory again, run `pontoon export` \
              and `pontoon import` into a new cluster"
@@ -73,9 +80,25 @@ impl Catalog {
     }
 
     /// Why a file is refused, if it changes `limit` to a number that seems to lack its unit.
-    pub(super) fn new_unitless_limit(&self, wanted: &ShardsConfig) -> Option<String> {
+    fn new_unitless_limit(&self, wanted: &ShardsConfig) -> Option<String> {
         let is_new = self.level >= MEMORY_KEYS_FROM && wanted.memory.limit_bytes != self.memory.filed.limit_bytes;
         wanted.unitless_limit().filter(|_| is_new)
+    }
+
+    /// Why a file is refused, if a policy from `CONFIG SET` would evict from the databases of its users. The parser checks its own policy.
+    fn missing_evict(&self, wanted: &ShardsConfig) -> Option<String> {
+        let config = self.memory.after_edit(wanted.memory);
+        let user = wanted.users.confined().filter(|_| config.evicts_anywhere())?;
+        Some(format!(
+            "user `{user}` has databases of its own, but the policy {} from CONFIG SET would remove keys from all of them: list \
+             the databases of the caches in [memory], as in `evict = [0]`",
+            config.policy.name()
+        ))
+    }
+
+    /// A user whose own databases would lose keys under these settings, only because nothing says which databases are caches.
+    pub fn user_exposed_by(&self, config: MemoryConfig) -> Option<String> {
+        config.evicts_anywhere().then(|| self.users()?.confined().map(str::to_owned))?
     }
 
     /// Takes `[memory]` of a file that is being accepted.
@@ -97,10 +120,11 @@ impl Catalog {
         let MemoryConfig { limit_bytes, policy, .. } = change.config;
         if change.config != (MemoryConfig { limit_bytes, policy, ..self.memory.config })
             || !change.config.is_consistent()
+            || self.user_exposed_by(change.config).is_some()
         {
             let reason =
                 "only shards.toml can change `disk`, `evict` and `quota`; `limit` must stay between 1 and `disk`, \
-                          and no database with a quota may lose keys"
+                          and only `evict` may let a database with a quota or a user of its own lose keys"
                     .to_owned();
             return CatalogOutcome::Refused { version, reason };
         }
@@ -210,6 +234,28 @@ mod tests {
         assert_eq!(catalog.memory.config.policy, EvictionPolicy::Noeviction, "the queue would lose keys otherwise");
         let evicting = MemoryConfig { policy: EvictionPolicy::AllkeysLru, ..catalog.memory.config };
         assert!(!set(&mut catalog, evicting));
+    }
+
+    #[test]
+    fn config_set_cannot_make_a_policy_evict_from_a_users_own_database() {
+        let users = "[[user]]\nname = 'default'\nrules = 'off'\n[[user]]\nname = 'jobs'\nrules = 'off db=1'";
+        let start = || Catalog {
+            level: Level::NEWEST,
+            ..Catalog::found(ClusterId(1), 0, &file(1, "").unwrap(), &Default::default())
+        };
+        let is_accepted = |outcome| matches!(outcome, CatalogOutcome::Accepted { .. });
+        let set_policy = |catalog: &mut Catalog| {
+            let config = MemoryConfig { policy: EvictionPolicy::AllkeysLru, ..catalog.memory.config };
+            let change = MemoryChange { config, base: catalog.memory.changed };
+            is_accepted(catalog.apply(&CatalogCommand::SetMemory { change }))
+        };
+        let mut catalog = start();
+        assert!(is_accepted(propose(&mut catalog, 2, users)) && !set_policy(&mut catalog));
+
+        let mut catalog = start();
+        assert!(set_policy(&mut catalog) && !is_accepted(propose(&mut catalog, 2, users)));
+        assert!(is_accepted(propose(&mut catalog, 2, &format!("[memory]\nevict = [0]\n{users}"))));
+        assert!(catalog.memory.config.policy.evicts() && !is_accepted(propose(&mut catalog, 3, users)));
     }
 
     #[test]

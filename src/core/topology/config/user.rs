@@ -78,6 +78,11 @@ impl UserList {
         self.iter().any(|user| !user.rules.passwords.is_empty())
     }
 
+    /// A user that is restricted to some databases, if there is one.
+    pub fn confined(&self) -> Option<&str> {
+        self.iter().find(|user| is_confined(&user.rules)).map(|user| user.name.as_str())
+    }
+
     /// The enabled users that need no password.
     pub fn without_password(&self) -> impl Iterator<Item = &str> {
         let listed = self.iter().filter(|user| user.rules.admits(None)).map(|user| user.name.as_str());
@@ -108,6 +113,10 @@ impl ShardsFile {
             Self::Groups(config) => &config.users,
         }
     }
+}
+
+fn is_confined(rules: &UserRules) -> bool {
+    rules.all_selectors().any(|selector| !selector.denied_databases.is_empty())
 }
 
 impl Reader<'_> {
@@ -153,8 +162,7 @@ impl Reader<'_> {
                 self.needs_level(TENANTS_FROM);
             }
         }
-        if let Some(error) = database_error.filter(|_| rules.all_selectors().any(|it| !it.denied_databases.is_empty()))
-        {
+        if let Some(error) = database_error.filter(|_| is_confined(&rules)) {
             self.broken(text.start, error);
         }
         for rule in rules.all_selectors().flat_map(|it| &it.commands) {

@@ -324,6 +324,13 @@ impl Recorder {
                 manifest.cluster, catalog.cluster
             )));
         }
+        let has_default = self.options.follows && self.options.keep.is_none() && manifest.keep_ms.is_none();
+        if has_default && last.is_none() && manifest.has_kept_more_than(KEEP_DEFAULT.as_millis() as u64) {
+            return Err(BackupError::Refused(
+                "it has restore points that the default retention of 7 days would delete: choose one with --keep"
+                    .to_owned(),
+            ));
+        }
         let ahead_ms =
             manifest.spans.last().map_or(0, |span| span.until_ms.saturating_sub(self.cluster.clock.wall().get()));
         if Duration::from_millis(ahead_ms) > CLOCK_DISTANCE_MAX {

@@ -541,6 +541,7 @@ fn the_newest_restore_points_before_the_window_outlast_a_gap() {
     };
     let mut manifest = World::new([0; 3]).manifest;
     manifest.spans = [100, 200, 900, 950].map(span).into();
+    assert_eq!([700, 800].map(|keep_ms| manifest.has_kept_more_than(keep_ms)), [true, false]);
     manifest.keep_from(500);
     assert_eq!(manifest.spans, [200, 900, 950].map(span));
     manifest.keep_from(920);

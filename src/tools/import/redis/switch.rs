@@ -61,7 +61,9 @@ pub fn run<'a>(
     spools: &'a [MasterSpool<'a>],
 ) -> Result<ImportComparison> {
     let mut switch = Switch { job, masters, spools, before: job.state().load(SWITCH_FILE)?.unwrap_or_default() };
-    let error = match switch.attempt() {
+    let outcome = switch.attempt();
+    job.set_urgent(false);
+    let error = match outcome {
         Ok(comparison) => return Ok(comparison),
         Err(error) if switch.before.is_empty() => return Err(error),
         Err(error) => error,
@@ -85,7 +87,11 @@ impl Switch<'_> {
             job.has_several_sources().then(|| self.compare(|scan| compare::run(job, scan, None))).transpose()?;
         compare::check_readable(job, &mut RedisScan::new(job, self.masters))?;
         self.fence()?;
-        ensure!(self.catch_up(ARRIVAL_MAX, true)?, "the last writes have not arrived within 30 s");
+        job.set_urgent(true);
+        ensure!(
+            self.catch_up(ARRIVAL_MAX, true)?,
+            "a server does not answer, or its last writes take over 30 s to arrive"
+        );
         check_account(job)?;
         self.check_counts()?;
         if let Some(whole) = whole {
