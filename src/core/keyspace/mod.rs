@@ -70,6 +70,7 @@ pub use apply::prefetch::PREFETCHED_ENTRIES;
 pub use apply::queue_duties::QueueAttention;
 pub use apply::reach::Reach;
 pub use apply::rounds::{is_fenced, needs_review, review_part};
+pub use apply::transaction::repeats_once;
 pub use blocking::{Served, waiter_bytes_max};
 pub use call::changed_keys::ChangedKeys;
 pub use call::events::Recording;

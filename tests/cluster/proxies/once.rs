@@ -56,6 +56,29 @@ fn a_transaction_counts_once_through_any_proxy() {
 }
 
 #[test]
+fn a_retry_gets_its_stored_reply_while_memory_is_full() {
+    let cluster = start("", 1, &[]);
+    let mut client = client(&cluster, 0);
+    let transactions = [0, 1].map(|shard| {
+        [format!("once {} 600000", key(0, &format!("paid{shard}"))), format!("incr {}", key(shard, "count"))]
+    });
+    for [once, incr] in &transactions {
+        assert_eq!(exec(&mut client, &[once, incr]), "*2 +OK :1");
+    }
+    assert_eq!(client.ask("config set maxmemory 1mb"), "+OK");
+    for shard in 0..2 {
+        client.ask(&format!("setrange {} 2000000 x", key(shard, "large")));
+        until_true("memory is full", || client.ask(&format!("set {} x", key(shard, "more"))).starts_with("-OOM"));
+    }
+    for [once, incr] in &transactions {
+        assert_eq!(exec(&mut client, &[once, incr]), "*2 +OK :1");
+        let refusal = exec(&mut client, &[&format!("once {} 600000", key(0, "unpaid")), incr]);
+        assert!(refusal.contains("OOM"), "{refusal}");
+    }
+    cluster.end();
+}
+
+#[test]
 fn once_is_refused_where_it_could_not_keep_its_promise() {
     let cluster = start("", 1, &[]);
     let mut client = client(&cluster, 0);

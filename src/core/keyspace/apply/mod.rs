@@ -15,7 +15,7 @@ pub(super) mod prefetch;
 pub(super) mod queue_duties;
 pub(super) mod reach;
 pub(super) mod rounds;
-mod transaction;
+pub(super) mod transaction;
 pub(super) mod watch;
 
 use self::bounds::memory::{excess_of_reply, needs_memory, read_holding, write_holding};

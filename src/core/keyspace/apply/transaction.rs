@@ -6,7 +6,6 @@
 
 use super::bounds::TransactionRisk;
 use super::watch::{is_unchanged, watch};
-use crate::keyspace::Apply;
 use crate::keyspace::call::scope::Scope;
 use crate::keyspace::call::{CommandResult, Commands, Read, Write, WriteCall};
 use crate::keyspace::commands::changed_bytes::keep_changed_bytes;
@@ -19,12 +18,14 @@ use crate::keyspace::outcome::Applied;
 use crate::keyspace::scripts::ScriptStop;
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::value::Value;
+use crate::keyspace::{Apply, Keyspace};
 use crate::memory_hook;
 use crate::protocol::command::{CommandId, CommandSpec, Route, resolve, resolve_at};
 use crate::protocol::errors;
 use crate::protocol::excess::{Excess, TRANSACTION_STEPS_MAX};
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::key_locks::KeyLock;
+use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction::{EncodedTransaction, next_request, split};
 use crate::protocol::once::{Once, write_repeat};
 use crate::protocol::resp::reply::ReplyWriter;
@@ -39,6 +40,15 @@ pub const COMMANDS: Commands = &[("watch", Read(watch)), ("once", Write(once))];
 fn once(call: &mut WriteCall<'_>) -> CommandResult {
     call.reply.ok();
     Ok(())
+}
+
+/// Whether a request is a transaction whose `ONCE` has a record in memory, so that it will only return the stored reply.
+pub fn repeats_once(keyspace: &Keyspace, body: RequestBody<'_>, selection: Selection, spans: &mut Vec<Span>) -> bool {
+    let has_record = |args: Args<'_>, selection: Selection| {
+        let key = Once::of(args).map(|once| FullKey::new(selection.database, once.key));
+        key.is_some_and(|key| keyspace.store.live_resident(key, keyspace.log_time()).is_some())
+    };
+    matches!(body, RequestBody::Transaction(_)) && body.any_selected(selection, spans, has_record)
 }
 
 impl Apply<'_> {
@@ -266,7 +276,6 @@ fn record_slot_of(transaction: &EncodedTransaction<'_>, selection: Selection, sp
 mod tests {
     use super::*;
     use crate::keyspace::Entry;
-    use crate::keyspace::Keyspace;
     use crate::protocol::internal::transaction::put;
     use crate::protocol::resp::request::write_array;
     use crate::topology::{Database, Epoch, LogTime};

@@ -16,7 +16,7 @@ use super::blocked::Blocked;
 use super::blocked::waking::Alarms;
 use super::proposals::EntryWaiter;
 use super::{AppliedLog, Context, Incoming, Migration, timing};
-use crate::keyspace::{Entry, Keyspace, waiter_bytes_max};
+use crate::keyspace::{Entry, Keyspace, repeats_once, waiter_bytes_max};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
 use crate::node::limits::disk_room::{Room, ShardRoom};
@@ -230,8 +230,15 @@ impl Admission {
     ) -> bool {
         let (has_scripts, is_rejectable) = (scripts::may_call(kind, request.body), may_reject(request, kind, cx.log));
         let demand = Demand::of(kind, request.body, has_scripts, is_rejectable, cx.turn.spans);
+        let (body, selection) = (kind.body(request.body), request.head.selection);
         match self.memory.verdict(Demand { exceeds_quota, ..demand }) {
             Verdict::Admit => return true,
+            // Its client must not conclude that it has never run.
+            Verdict::Reject(_)
+                if cx.log.keyspace().is_some_and(|it| repeats_once(it, body, selection, cx.turn.spans)) =>
+            {
+                return true;
+            }
             Verdict::Reject(_) => reject(request, kind, SizeLimit::Memory, cx),
             // This refusal gives the write more time.
             Verdict::Wait(Delay::FrozenCopy) => cx.refuse(request.ticket, RefusalReason::Backpressure),
