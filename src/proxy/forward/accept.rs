@@ -73,6 +73,30 @@ pub(super) const fn is_flush(command: CommandId) -> bool {
     matches!(command, CommandId::FlushAll | CommandId::FlushDb)
 }
 
+/// Blocks a client on a request that is in no queue. `ending` is set for a cross-shard request that must not wait.
+pub(super) fn begin_wait(
+    router: &mut Router,
+    request: RequestKey,
+    destination: Destination,
+    until: Option<Moment>,
+    ending: Option<CancelHow>,
+) {
+    match destination {
+        Destination::Shard(location) => {
+            // Without keys the command can only fail, so there is nothing to wait for.
+            if location.slot.is_some() {
+                router.backend.wait_for(&mut router.core, request, until);
+            }
+            router.enqueue(request, location);
+        }
+        Destination::Coordinator(location) => {
+            router.core.requests[request].shard = location.shard;
+            router.core.block(request);
+            router.backend.wait_cross_shard(&mut router.core, request, until, ending);
+        }
+    }
+}
+
 impl Router {
     /// Accepts a blocking command.
     pub fn handle_blocking(&mut self, id: ClientId, spec: &CommandSpec, args: Args<'_>) -> Acceptance {
@@ -97,32 +121,8 @@ impl Router {
             Err(acceptance) => return acceptance,
         };
         let request = self.prepare(id, spec, args.bytes(), None);
-        self.begin_wait(request, destination, until, (!spec.may_wait(args)).then_some(CancelHow::Timeout));
+        begin_wait(self, request, destination, until, (!spec.may_wait(args)).then_some(CancelHow::Timeout));
         Acceptance::Accepted
-    }
-
-    /// Blocks a client on a request that is in no queue. `ending` is set for a cross-shard request that must not wait.
-    pub(super) fn begin_wait(
-        &mut self,
-        request: RequestKey,
-        destination: Destination,
-        until: Option<Moment>,
-        ending: Option<CancelHow>,
-    ) {
-        match destination {
-            Destination::Shard(location) => {
-                // Without keys the command can only fail, so there is nothing to wait for.
-                if location.slot.is_some() {
-                    self.backend.wait_for(&mut self.core, request, until);
-                }
-                self.enqueue(request, location);
-            }
-            Destination::Coordinator(location) => {
-                self.core.requests[request].shard = location.shard;
-                self.core.block(request);
-                self.backend.wait_cross_shard(&mut self.core, request, until, ending);
-            }
-        }
     }
 
     /// Accepts a scan. The cursor's upper bits are the slot at which it continues.

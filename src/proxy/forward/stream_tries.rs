@@ -5,6 +5,7 @@
 //! Invariant: a try is its client's only request in flight, and no later one is accepted until it is answered.
 
 use super::Router;
+use super::accept::begin_wait;
 use super::answer::require_strong_reads;
 use crate::net::Moment;
 use crate::planted::{self, Bug};
@@ -104,6 +105,6 @@ pub fn block_if_empty(router: &mut Router, key: RequestKey, reply: &[u8]) -> boo
     request.deadline.restart(router.core.env.now(), timeout);
     router.core.clients[id].end_await();
     router.core.clients.let_pushes_pass(&mut router.core.requests, key, router.core.env.now());
-    router.begin_wait(key, destination, until, None);
+    begin_wait(router, key, destination, until, None);
     true
 }

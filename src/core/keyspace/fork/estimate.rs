@@ -10,7 +10,7 @@
 use std::cell::{Cell, RefCell};
 
 use super::{Attempt, SlotWork, TurnWork};
-use crate::keyspace::call::meter::as_u64::ITEM_STEPS;
+use crate::keyspace::call::meter::{self, as_u64::ITEM_STEPS};
 use crate::keyspace::cost::memory::is_too_large_for_fork;
 use crate::keyspace::cost::prices::SEARCH_STEPS;
 use crate::keyspace::cost::worst_case::{self, of_bytes};
@@ -18,6 +18,7 @@ use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::{Applied, Entry, EntryError, Keyspace, Read, ReadAt, Store};
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandId, CommandSpec, Cost, Flag, Route, lookup, resolve};
+use crate::protocol::internal::coverage::SlotRuns;
 use crate::protocol::internal::request_body::RequestBody;
 use crate::protocol::internal::transaction;
 use crate::protocol::internal::txn::{LockDecision, Operation, TxnStep};
@@ -244,6 +245,26 @@ impl Keyspace {
         let read = self.read(args, at, out);
         self.scripts.work.take();
         read
+    }
+
+    /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`, or expects to.
+    pub fn search_unless_slow(
+        &self,
+        covered: &SlotRuns,
+        args: Args<'_>,
+        at: ReadAt,
+        slow_steps: u64,
+        out: &mut Vec<u8>,
+    ) -> Read {
+        let start = out.len();
+        self.scripts.work.set(TurnWork::new(slow_steps));
+        let (read, steps) = meter::metered(slow_steps, || self.read_covering(covered, args, at, out));
+        let has_given_up = self.scripts.work.take().is_nearly_exhausted();
+        if steps <= slow_steps && !has_given_up {
+            return read;
+        }
+        out.truncate(start);
+        Read::Missed
     }
 
     /// Like [`Self::read`], but returns `None` without executing a slow read, and [`Read::Missed`] for one that turns out to be slow.

@@ -13,9 +13,8 @@ use super::row::{Row, terms};
 use super::statistics::statistics;
 use super::trees::Trees;
 use super::view::{LOOKUP_STEPS, NEXT_STEPS, View};
+use crate::keyspace::Keyspace;
 use crate::keyspace::call::meter;
-use crate::keyspace::fork::TurnWork;
-use crate::keyspace::{Keyspace, Read, ReadAt};
 use crate::protocol::internal::coverage::{self, SlotRuns};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::resp::request::Args;
@@ -65,26 +64,6 @@ pub(super) fn expect_steps(keyspace: &Keyspace, steps: impl FnOnce() -> SearchRe
 }
 
 impl Keyspace {
-    /// Like [`Self::read_covering`] for a search, but returns [`Read::Missed`] once it has taken `slow_steps`, or expects to.
-    pub fn search_unless_slow(
-        &self,
-        covered: &SlotRuns,
-        args: Args<'_>,
-        at: ReadAt,
-        slow_steps: u64,
-        out: &mut Vec<u8>,
-    ) -> Read {
-        let start = out.len();
-        self.scripts.work.set(TurnWork::new(slow_steps));
-        let (read, steps) = meter::metered(slow_steps, || self.read_covering(covered, args, at, out));
-        let has_given_up = self.scripts.work.take().is_nearly_exhausted();
-        if steps <= slow_steps && !has_given_up {
-            return read;
-        }
-        out.truncate(start);
-        Read::Missed
-    }
-
     /// Gives a fork the index that a search needs, as of the same moment (I5).
     pub(in crate::keyspace) fn lend_index(&self, args: Args<'_>, fork: &mut Self) {
         if is_search(args)

@@ -76,6 +76,7 @@ fn add_guests(operands: &mut SpareKeyspace, hosted: Hosted<'_>, at: ReadAt) -> b
     hosted.spec.slots(hosted.args, at.selection).for_each(|slot| operands.own(slot));
     Operation::all_in(hosted.guests).all(|guest| {
         let Operation::Put { database, key, value } = guest else { return false };
+        operands.own(database.slot(key));
         operands.with_keys(database, |keys| keys.put_lent(key, value));
         let key = FullKey::new(database, key);
         let now_ms = operands.time_of(Some(key), at.clock).now_ms;

@@ -76,12 +76,12 @@ fn a_complete_feed_is_no_gap_even_if_the_catalog_overtakes_its_end() {
 
 #[test]
 fn a_message_during_an_empty_try_of_a_stream_read_does_not_wait_for_entries() {
-    use crate::protocol::internal::pubsub::{FeedPosition, Notice, RELAY};
+    use crate::protocol::internal::pubsub::{FeedPosition, Notice};
     let (mut w, c) = subscribed_after("HELLO 3");
-    let publish = |w: &mut World, index, body: &[u8]| {
-        let (position, mut notices) = (FeedPosition { index, part: 1 }, Vec::new());
+    let publish = |w: &mut World, index: u64, body: &[u8]| {
+        let (feed, position, mut notices) = (ShardId(1), FeedPosition { index: 100 + index, part: 0 }, Vec::new());
         Notice::Message { is_sharded: false, channel: b"news", body }.append(&mut notices);
-        w.feed(2, |out| FromHub::Batch { feed: RELAY, position, age: Duration::ZERO, notices: &notices }.frame(out));
+        w.feed(0, |out| FromHub::Batch { feed, position, age: Duration::ZERO, notices: &notices }.frame(out));
         w.turn();
     };
     w.send(c, &["XREAD", "BLOCK", "0", "STREAMS", &key_of(0, 1), "1-1"]);
@@ -89,7 +89,8 @@ fn a_message_during_an_empty_try_of_a_stream_read_does_not_wait_for_entries() {
     let node = w.only();
     let read = w.take(node);
     w.reply(node, &read, 20, "_\r\n");
-    assert!(w.take(0).blocks() && w.read(c).ends_with("first\r\n"));
+    assert!(w.take(0).blocks());
+    assert_eq!(w.read(c), ">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nfirst\r\n");
     publish(&mut w, 2, b"second");
     assert!(w.read(c).ends_with("second\r\n"));
 }

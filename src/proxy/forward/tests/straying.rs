@@ -8,7 +8,7 @@ use crate::protocol::script::{FunctionRecord, LibraryRecord, LookupReply, Script
 const PROVEN: &str = "return redis.call('incr', KEYS[1])";
 const UNPROVEN: &str = "return redis.call('incr', ARGV[1])";
 const LIBRARY: &str =
-    "#!lua name=l\nredis.register_function('f', function(_, args) return redis.call('get', args[1]) end)";
+    "#!lua name=l\nredis.register_function('f', function(_, args) return redis.call('incr', args[1]) end)";
 const STRAYED: &str = "@";
 const SKIPPED: &str = "@@";
 

@@ -261,7 +261,7 @@ fn outline(got: &Got) -> String {
 
 #[test]
 fn a_read_that_cannot_be_split_runs_at_one_shard_with_the_indexes_from_its_start() {
-    for limit in ["all", "4", "off"] {
+    for limit in ["all", "4", "1"] {
         let (mut w, c) = sent(limit, "SINTER @a @b");
         let copy = w.take(1);
         assert_eq!(outline(&copy), "READ.COPY 16384");
