@@ -82,7 +82,9 @@ pub fn requests(action: &Action, key: &Key, (level, session): (Level, u64), rand
             together(lines.iter().map(|line| words(line)).collect(), random)
         }
         Action::Bank(Bank::Read) => {
-            read_together(vec![words(&format!("MGET {a} {b} {c}")), words(&format!("LRANGE {log} 0 -1"))], random)
+            let reads = vec![words(&format!("MGET {a} {b} {c}")), words(&format!("LRANGE {log} 0 -1"))];
+            // The checker demands a strong read, and `EVAL_RO` in one shard has its client's read level.
+            if level == Level::Strong { read_together(reads, random) } else { together(reads, random) }
         }
         Action::Set(Set::Add(value)) => one(format!("{} {a} {value}", if is_of_lists { "RPUSH" } else { "SADD" })),
         Action::Set(Set::Remove(value)) => {
