@@ -137,6 +137,8 @@ impl Retrieval<'_> {
             Clause::Or(clauses) => clauses.iter().map(|it| self.steps_of(it, cost_max)).sum(),
             Clause::Optional(_) if self.bm25.is_none() => Ok(0),
             Clause::Not(inner) | Clause::Optional(inner) | Clause::Weighted(_, inner) => self.steps_of(inner, cost_max),
+            // The cost of a pattern is only an upper bound, and a needless fork would double its time.
+            Clause::Text { term, .. } if pattern_of(&self.query.terms[*term], &[]).is_some() => Ok(0),
             Clause::Text { .. } => Ok(Some(self.cost(clause)?).filter(|cost| *cost <= cost_max).unwrap_or(0)),
             _ => Ok(0),
         }
