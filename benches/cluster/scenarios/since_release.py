@@ -17,7 +17,15 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests"))
 
-from harness import Cluster, Server, batches, encode, find_optimized_pontoon, find_program, table
+from harness import (
+    Cluster,
+    Server,
+    batches,
+    encode,
+    find_optimized_pontoon,
+    find_program,
+    table,
+)
 from local_cluster import local_cluster
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
