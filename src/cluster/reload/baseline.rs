@@ -92,8 +92,13 @@ impl Baseline {
     }
 
     /// Whether its saved text is from a cluster that is neither this one nor the one that this was restored from.
-    fn is_foreign(&self, catalog: &Catalog) -> bool {
-        let own = Vec::from_iter(catalog.restored_from.into_iter().chain([catalog.cluster]).map(heading));
+    pub fn is_foreign(&self, catalog: &Catalog) -> bool {
+        self.is_from_none_of(catalog.restored_from.into_iter().chain([catalog.cluster]))
+    }
+
+    /// Whether it has a saved text, and that is from none of these clusters.
+    pub fn is_from_none_of(&self, clusters: impl IntoIterator<Item = ClusterId>) -> bool {
+        let own = Vec::from_iter(clusters.into_iter().map(heading));
         let is_own = |text: &[u8]| own.iter().any(|heading| text.starts_with(heading.as_bytes()));
         let mut saved = self.paths.iter().filter_map(|path| read_small(path).bytes().ok().map(is_own)).peekable();
         saved.peek().is_some() && !saved.any(|is_own| is_own)

@@ -10,6 +10,8 @@ use super::links::Upstreams;
 use super::worker::{Mail, MailSender};
 use crate::cluster::client::census::{Census, Confirmation};
 use crate::cluster::client::operator::{Operator, Target};
+use crate::cluster::reload::baseline::Baseline;
+use crate::protocol::internal::control::{ControlReply, ControlRequest};
 use crate::proxy::process::Process;
 use crate::topology::{Catalog, ClusterId, ShardsConfig};
 
@@ -24,6 +26,7 @@ pub struct ClusterChoice {
     operator: Operator,
     process: Arc<Process>,
     file: watch::Receiver<ShardsConfig>,
+    baseline: Baseline,
     workers: Vec<MailSender>,
     confirmation: Confirmation,
 }
@@ -34,10 +37,11 @@ impl ClusterChoice {
         name: &str,
         process: Arc<Process>,
         file: watch::Receiver<ShardsConfig>,
+        baseline: Baseline,
         workers: Vec<MailSender>,
     ) -> Self {
         let operator = Operator { keyring: process.keyring.clone(), ..Operator::new(name) };
-        let choice = Self { operator, process, file, workers, confirmation: Confirmation::default() };
+        let choice = Self { operator, process, file, baseline, workers, confirmation: Confirmation::default() };
         choice.tell_workers(None);
         choice
     }
@@ -74,18 +78,38 @@ impl ClusterChoice {
     }
 
     async fn choose(&self) -> (ClusterId, Census) {
-        let mut has_logged_tie = false;
+        let mut logged = None;
         loop {
             let census = self.count().await;
-            if let Some(chosen) = census.choice() {
-                return (chosen, census);
-            }
-            if let Some(tie) = census.tie().filter(|_| !has_logged_tie) {
-                tracing::error!("nothing is served, because {tie}");
-                has_logged_tie = true;
+            let obstacle = match census.choice() {
+                Some(chosen) if self.may_serve(chosen).await => return (chosen, census),
+                Some(chosen) => Some(format!(
+                    "the file's addresses lead to cluster {chosen}, but the file was last current in another cluster: correct the \
+                     addresses, or replace the file with the output of `pontoon reshard show`"
+                )),
+                None => census.tie(),
+            };
+            if let Some(obstacle) = obstacle.filter(|obstacle| logged.as_ref() != Some(obstacle)) {
+                tracing::error!("nothing is served, because {obstacle}");
+                logged = Some(obstacle);
             }
             sleep(CHOICE_PAUSE).await;
         }
+    }
+
+    /// A file that was last current in another cluster means this one only if this was restored from that, or has accepted the file.
+    async fn may_serve(&self, cluster: ClusterId) -> bool {
+        if !self.baseline.is_from_none_of([cluster]) {
+            return true;
+        }
+        let file = self.file.borrow().clone();
+        let answers = self.operator.ask_all(&Target::of_config(&file), &ControlRequest::Catalog).await;
+        answers.into_iter().any(|answer| match answer {
+            Ok(ControlReply::Catalog(Some(catalog))) if catalog.cluster == cluster => {
+                !self.baseline.is_foreign(&catalog) || catalog.conflict(&file).is_none()
+            }
+            _ => false,
+        })
     }
 
     async fn count(&self) -> Census {

@@ -503,9 +503,11 @@ fn follower(
             let catalog = catalog.clone();
             let catalog = move || catalog.load_full();
             let baseline = Baseline::of(&options.config).or_in(options.accepted.directory());
-            let reload = Reload::start(&options.config, config.clone(), baseline, &options.name, catalog.clone());
+            let reload =
+                Reload::start(&options.config, config.clone(), baseline.clone(), &options.name, catalog.clone());
             let reload = reload.map_err(unwatched)?.with_keyring(options.keyring.clone());
-            let choice = ClusterChoice::start(&options.name, process.clone(), reload.file(), workers.to_vec());
+            let choice =
+                ClusterChoice::start(&options.name, process.clone(), reload.file(), baseline, workers.to_vec());
             let reload = reload.with_confirmation(choice.confirmation());
             process.set_file_trouble(reload.trouble());
             let (mut file, workers) = (reload.file(), workers.to_vec());

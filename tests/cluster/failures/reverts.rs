@@ -223,6 +223,27 @@ fn one_foreign_node_is_outvoted_and_its_catalog_never_changes() {
 }
 
 #[test]
+fn a_proxy_does_not_serve_another_cluster_than_the_one_in_which_its_file_was_current() {
+    let mut own = Cluster::start(1, &[&[1]], &[]);
+    let other = Cluster::start(1, &[&[1], &[1]], &[]);
+    write(&other, "other", 1);
+    let path = own.data("copy.toml");
+    fs::copy(own.config(), &path).unwrap();
+    own.start_proxy_with(&path, &[]);
+    until_true("the copy has a record", || own.data(".copy.toml.base").exists());
+    own.proxies[1].kill();
+
+    save(&path, &config_text(1, &ports(&other), &[&[1]]));
+    own.start_proxy_with(&path, &[]);
+    await_text(&["nothing is served", "last current in another cluster"], || own.log("proxy2"));
+    save(&path, &fs::read_to_string(other.config()).unwrap());
+    until_true("the cluster that has accepted the file is served", || own.connect_to(2).exists("other") == Ok(true));
+    own.proxies.remove(1);
+    own.end();
+    other.end();
+}
+
+#[test]
 fn an_old_copy_of_a_directory_waits_for_the_other_nodes_unless_it_is_confirmed() {
     let mut cluster = Cluster::start(3, &[ALL], &[]);
     copy(&mut cluster, &["n3"]);
