@@ -67,14 +67,14 @@ impl<B: BackendFeatures> Frontend<B> {
     }
 
     /// Whether the value of this command is a user's name and password. Its client means to log in although it need not, and storing
-    /// the value would show the password to other users.
+    /// the value would show the password to other users. Under the customary key `auth`, a mistyped password counts too.
     #[cold]
     fn holds_login(&self, args: Args<'_>) -> bool {
         const VALUE_AT: usize = 5;
         let value = if args.is(0, "mc.store") { args.get(VALUE_AT) } else { return false };
         let Some(space) = memchr::memchr(b' ', value) else { return false };
         let Some(user) = self.router.core.guard.users().get(&value[..space]) else { return false };
-        user.config.rules.passwords.contains(&PasswordHash::of(&value[space + 1..]))
+        args.is(1, "auth") || user.config.rules.passwords.contains(&PasswordHash::of(&value[space + 1..]))
     }
 
     /// Such clients hide the error from their users, and reconnect for each request.

@@ -67,6 +67,8 @@ fn a_first_set_that_holds_a_password_is_a_login_even_where_none_is_needed() {
     assert_eq!(other.ask("set first 0 0 10|shop wrong|get first"), "STORED|VALUE first 0 10|shop wrong|END");
     assert!(log_in(&address, "shop").ask("get first").contains("permissions"));
     assert_eq!(other.ask("get login"), "END");
+    assert!(Client::connect(&address).ask("set auth 0 0 11|shop sekret").contains("authentication failure"));
+    assert_eq!(other.ask("get auth"), "END");
     assert_eq!(other.ask("set later 0 0 11|shop secret|get later"), "STORED|VALUE later 0 11|shop secret|END");
     cluster.end();
 }
