@@ -401,7 +401,7 @@ fn a_raise_and_an_edit_that_meet_have_the_nodes_asked_again() {
     let raise = |version| CatalogCommand::Raise { level: Level(1), version };
     let edit = |version, level| {
         let (text, origin) = (file(version), "f".to_owned());
-        CatalogCommand::ProposeConfig { text, origin, level, first_members: Default::default() }
+        CatalogCommand::ProposeConfig { text, origin, level, first_members: Default::default(), drained_at: None }
     };
     let mut catalog = founded();
     assert!(tell(&mut catalog, &edit(2, Level::FIRST)));

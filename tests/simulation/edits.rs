@@ -11,7 +11,7 @@ use pontoon::node::reports;
 use pontoon::node::shell::data_dir::NodeDataError;
 use pontoon::topology::config::MemoryConfig;
 use pontoon::topology::{
-    Catalog, CatalogCommand, CatalogOutcome, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
+    Catalog, CatalogCommand, CatalogOutcome, DatabaseSet, Epoch, Level, LogIndex, ReplicaId, ShardId, Slot, SlotRange,
 };
 
 use super::node::scheduler::Task;
@@ -37,6 +37,7 @@ pub struct Draft {
     pub is_measured: bool,
     /// The node whose zone should have the leaders.
     pub leader_zone: Option<usize>,
+    pub spread: DatabaseSet,
     shards: Vec<Wanted>,
     /// The shard that an edit changed and its previous nodes, for reverting the edit.
     regretted: Option<(String, Vec<usize>)>,
@@ -64,6 +65,7 @@ impl Draft {
             capacities: None,
             is_measured: false,
             leader_zone: None,
+            spread: DatabaseSet(workload::SPREAD.0),
             shards,
             regretted: None,
         }
@@ -95,7 +97,7 @@ impl Draft {
             text += &format!("[[shard]]\nname = \"{name}\"\n{placed}\nweight = {weight}\n");
         }
         text.extend(self.leader_zone.map(|node| format!("[balance]\nleader_zones = [\"n{}\"]\n", node + 1)));
-        text += "[databases]\nspread = [0, 2]\n";
+        text += &format!("[databases]\nspread = [{}]\n", self.spread);
         if let Some(MemoryConfig { limit_bytes, disk_bytes, policy, evict, quotas }) = self.memory {
             text += &format!("[memory]\nlimit = '{limit_bytes}b'\npolicy = \"{}\"\n", policy.name());
             text.extend((disk_bytes > 0).then(|| format!("disk = {disk_bytes}\n")));

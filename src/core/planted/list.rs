@@ -684,6 +684,14 @@ bugs! {
     RevertTakesOver,
     /// Any client may write to a database that an import holds.
     HoldAdmitsWrites,
+    /// A change of `spread` counts keys before the writes in progress have ended.
+    DrainCountsEarly,
+    /// A change of `spread` does not wait until every follower has paused writes.
+    DrainSkipsFollowers,
+    /// A leader accepts writes while the catalog pauses them.
+    PauseAdmitsWrites,
+    /// A replica serves a request that was routed under an earlier `spread`.
+    OldSpreadServed,
     /// An import deletes its copy when the source restarts empty.
     ImportFollowsEmptySource,
     /// A replica from a copied directory votes before it has heard from all voters.

@@ -115,6 +115,11 @@ impl Spread {
         (0..DATABASE_NUMBERS).map(move |number| self.selection(number).database)
     }
 
+    /// The numbers that are spread in only one of the two.
+    pub const fn difference(self, other: Self) -> DatabaseSet {
+        DatabaseSet(self.0 ^ other.0)
+    }
+
     /// Whether clients can select this one.
     pub fn shows(self, database: Database) -> bool {
         self.selection(database.number()).database == database
@@ -166,6 +171,11 @@ impl DatabaseSet {
     #[must_use]
     pub const fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
+    }
+
+    #[must_use]
+    pub const fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     pub const fn includes(self, other: Self) -> bool {

@@ -60,6 +60,10 @@ gates! {
         TENANTS_FROM,
         /// An export can have only some databases, under other numbers. An older node would ignore that, and export everything.
         MAPPED_EXPORTS_FROM,
+        /// The catalog pauses writes before `spread` changes.
+        WRITE_PAUSES_FROM,
+        /// A beanstalkd job never gets the ID of a task in another tube.
+        UNIQUE_JOB_IDS_FROM,
     }
 }
 

@@ -40,7 +40,7 @@ use self::defragmenter::Defragmenter;
 use super::answers::{Answers, Ticket};
 use super::members;
 use super::migration::Waits;
-use super::replica::{REMOVALS_MAX, Replica, Shared, Tick, Turn, TurnBuffers};
+use super::replica::{REMOVALS_MAX, Replica, Shared, SpreadGate, Tick, Turn, TurnBuffers};
 use crate::consensus::{GroupActions, Message, PendingMessages, snapshot_point};
 use crate::keyspace::{Keyspace, SlotWork, prefetch_whole};
 use crate::net::Moment;
@@ -171,6 +171,7 @@ impl Engine {
         replica.log_mut().adopt_level(self.level);
         replica.attach(self.shared.clone(), &self.options, self.random.next());
         replica.set_round_trip(self.conditions.round_trip);
+        replica.spread_gate = self.catalog.as_deref().map(SpreadGate::of).unwrap_or_default();
         spools::limit_spool(&mut replica, &self.options, &self.conditions.disk);
         if replica.log().needs_reset() {
             let start = replica.group().applied();

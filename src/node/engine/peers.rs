@@ -12,7 +12,7 @@ use crate::consensus::{
     snapshot_point,
 };
 use crate::node::actions::Extent;
-use crate::node::replica::MoveEnvelope;
+use crate::node::replica::{MoveEnvelope, SpreadGate};
 use crate::protocol::internal::frame::{Kind, put_message};
 use crate::protocol::internal::term_check::TermCheck;
 use crate::protocol::wire::Wire;
@@ -238,6 +238,9 @@ impl Engine {
 
     /// Adopts the catalog that another engine of the node has adopted, with its [`Self::homes`].
     pub fn share_catalog(&mut self, catalog: Arc<Catalog>, homes: Arc<Homes>) {
+        for replica in self.replicas.values_mut() {
+            replica.spread_gate = SpreadGate::of(&catalog);
+        }
         (self.catalog, self.peers.homes) = (Some(catalog), homes);
         self.configure_memory();
     }

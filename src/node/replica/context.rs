@@ -13,7 +13,7 @@ use crate::node::parking::ParkedRequest;
 use crate::protocol::internal::frame::{RefusalReason, RequestHead};
 use crate::protocol::reports::verification::Verdict;
 use crate::protocol::resp::request::Span;
-use crate::topology::{LogIndex, LogTime, SlotLocation};
+use crate::topology::{Catalog, LogIndex, LogTime, SlotLocation};
 
 /// What a replica borrows for one turn of its engine.
 pub struct Turn<'a> {
@@ -27,6 +27,27 @@ pub struct Turn<'a> {
     pub spans: &'a mut Vec<Span>,
     /// Random bits for the next entry.
     pub seed: u64,
+}
+
+/// The inputs of one timer tick.
+pub struct Tick<'a> {
+    pub catalog: Option<&'a Catalog>,
+    /// The spool size by which writers are paced.
+    pub spool_bytes: u64,
+    /// Whether the nodes of all voters have leader leases enabled.
+    pub leases: bool,
+    /// Whether to check for timeouts and expired keys.
+    pub checks: bool,
+    /// How many expired items one batch may remove.
+    pub removals_max: usize,
+    /// Whether to measure the replica's staleness.
+    pub probes: bool,
+    /// Whether the cluster keeps data on disk.
+    pub has_disk: bool,
+    /// If the node is short of memory: how much more data it may hold.
+    pub data_room: Option<u64>,
+    /// The time limit for one entry.
+    pub apply_time_max: Duration,
 }
 
 /// The reusable buffers of a [`Turn`].

@@ -42,6 +42,7 @@ mod proposals;
 pub(super) mod pulse;
 mod reading;
 mod snapshots;
+mod spread_gate;
 mod sweeping;
 mod tier;
 mod timing;
@@ -86,7 +87,7 @@ use writing::pending::PendingWrites;
 
 pub(super) use apply::catching_up::catches_up;
 pub(super) use apply::replay::{Replay, log_entry};
-pub(super) use context::{Context, Incoming, TurnBuffers};
+pub(super) use context::{Context, Incoming, Tick, TurnBuffers};
 pub use context::{ReplicaCounts, TransferCounts, TransferReason, Turn};
 pub use evicting::{EvictionTarget, MemoryShare};
 pub use health::ReplicaHealth;
@@ -95,6 +96,7 @@ pub use migration::{Migration, MoveEnvelope};
 pub(super) use proposals::Proposals;
 pub use reading::ReadPath;
 pub use snapshots::ReplicaSnapshots;
+pub use spread_gate::{SpreadGate, drain_report};
 pub use sweeping::REMOVALS_MAX;
 
 /// On a full disk, a leader appends nothing while this many entries are uncommitted. Its ticks would use up the last space.
@@ -110,30 +112,10 @@ pub(super) struct Shared {
     pub watch: ApplyWatch,
 }
 
-/// The inputs of one timer tick.
-pub(super) struct Tick<'a> {
-    pub catalog: Option<&'a Catalog>,
-    /// The spool size by which writers are paced.
-    pub spool_bytes: u64,
-    /// Whether the nodes of all voters have leader leases enabled.
-    pub leases: bool,
-    /// Whether to check for timeouts and expired keys.
-    pub checks: bool,
-    /// How many expired items one batch may remove.
-    pub removals_max: usize,
-    /// Whether to measure the replica's staleness.
-    pub probes: bool,
-    /// Whether the cluster keeps data on disk.
-    pub has_disk: bool,
-    /// If the node is short of memory: how much more data it may hold.
-    pub data_room: Option<u64>,
-    /// The time limit for one entry.
-    pub apply_time_max: Duration,
-}
-
 pub struct Replica {
     log: AppliedLog,
     reads: ReadPath,
+    pub(super) spread_gate: SpreadGate,
     admission: Admission,
     proposals: Proposals,
     writes: PendingWrites,
@@ -162,6 +144,7 @@ impl Replica {
         Self {
             reads: ReadPath::new(&group),
             log: AppliedLog::new(shard, id, group, machine),
+            spread_gate: SpreadGate::default(),
             admission: Admission::default(),
             proposals: Proposals::default(),
             writes: PendingWrites::default(),
@@ -261,6 +244,16 @@ impl Replica {
 
     #[inline]
     fn dispatch(&mut self, request: &Incoming<'_>, turn: &mut Turn<'_>) {
+        let (reviewed_head, reviewed);
+        let request = if self.spread_gate.is_open_for(request.head.selection) {
+            request
+        } else if let Some(head) = self.spread_gate.review(request, turn.spans) {
+            reviewed_head = head;
+            reviewed = Incoming { head: &reviewed_head, ..*request };
+            &reviewed
+        } else {
+            return context!(self, turn).refuse(request.ticket, RefusalReason::Busy);
+        };
         match &request.head.kind {
             RequestKind::CrossShard(kind)
                 if self.keyspace().is_some_and(|it| {
@@ -278,6 +271,7 @@ impl Replica {
                     &mut self.txn,
                     request,
                     is_oversized,
+                    &self.spread_gate,
                     &mut self.migration,
                     context!(self, turn),
                 );
@@ -404,6 +398,7 @@ impl Replica {
             stops,
             tier,
             // A turn does nothing for these unless entries are applied.
+            spread_gate: _,
             admission: _,
             alarms: _,
             delay: _,

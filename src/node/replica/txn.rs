@@ -7,7 +7,7 @@ use super::proposals::EntryWaiter;
 use super::writing::ceiling;
 use super::writing::scripts::with_subscribers;
 use super::writing::subscribers::count_subscribers;
-use super::{Context, Incoming, Migration, Replica, Turn, migration, timing};
+use super::{Context, Incoming, Migration, Replica, SpreadGate, Turn, migration, timing};
 use crate::keyspace::{Entry, ExecutionStart, SourcePin};
 use crate::net::Moment;
 use crate::node::answers::Ticket;
@@ -295,6 +295,7 @@ pub fn take_round_request(
     txn: &mut TwoPhaseCommit,
     request: &Incoming<'_>,
     is_oversized: bool,
+    spread_gate: &SpreadGate,
     migration: &mut Migration,
     cx: &mut Context<'_, '_>,
 ) {
@@ -303,12 +304,13 @@ pub fn take_round_request(
         return cx.refuse(ticket, RefusalReason::NotLeader);
     }
     let stage = Stage::decoded(body).filter(|_| head.kind == RequestKind::Stage).map(|stage| {
-        let is_throttled = |item: Item<'_>| !migration.admits(item.slot, item.request.len(), cx.turn.now);
-        let openness = match is_oversized {
-            true => Openness::Nothing(Receipt::Unfit),
-            false if Item::all_in(stage.items).any(is_throttled) => Openness::Nothing(Receipt::Later),
-            false => Openness::All,
-        };
+        let refusal = Item::all_in(stage.items).find_map(|item| {
+            if is_oversized || !spread_gate.is_open_for(item.selection) {
+                return Some(Receipt::Unfit);
+            }
+            (!migration.admits(item.slot, item.request.len(), cx.turn.now)).then_some(Receipt::Later)
+        });
+        let openness = refusal.map_or(Openness::All, Openness::Nothing);
         StageArrival { openness, seed: cx.turn.seed, permit: permit.transfer() }
     });
     txn.take_round_request(RoundArrival { ticket, deadline, body: body.to_vec(), stage });

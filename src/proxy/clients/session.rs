@@ -276,6 +276,11 @@ impl Session {
         self.listening.as_ref()?.tracking.as_ref()
     }
 
+    /// Whether `CLIENT CACHING` applies to the next command.
+    pub fn is_caching(&self) -> bool {
+        self.tracking().is_some_and(|tracking| tracking.is_caching)
+    }
+
     pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
         self.listening.as_mut()?.tracking.as_mut()
     }

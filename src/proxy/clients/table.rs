@@ -13,6 +13,7 @@ use super::pushes::first_byte;
 use super::request::{Answer, RequestKey, Requests, State};
 use crate::net::Moment;
 use crate::proxy::process::{ClientId, ClientRef, ClientView, Counter, INTERNAL_CLIENT, WorkerStats};
+use crate::topology::DatabaseSet;
 
 /// The maximum number of empty buffers kept for reuse.
 const POOLED_BUFFERS_MAX: usize = 1024;
@@ -384,6 +385,22 @@ impl<B: BackendState> ClientTable<B> {
             self.dismissed.push_back(self.reference(id));
         }
         is_new
+    }
+
+    /// Closes the clients that have begun anything in these databases, which have changed between spread and whole. Their requests,
+    /// watches and tracked keys refer to the databases as they were.
+    pub(crate) fn close_active_in(&mut self, changed: DatabaseSet) {
+        let is_active = |client: &Client<B>| {
+            let session = &client.session;
+            let has_begun = !client.is_answered() || session.in_multi() || session.tracking().is_some();
+            has_begun && changed.has(session.database())
+                || session.transaction().is_some_and(|it| it.watches_in(changed))
+        };
+        if !changed.is_empty() {
+            for id in self.select(is_active) {
+                self.close_at_once(id);
+            }
+        }
     }
 
     /// The next dismissed client that is still connected.

@@ -49,7 +49,7 @@ pub(super) fn try_as_read(
     // A wait outlasts an outage, and a read would only add its deadline. `CLIENT CACHING` covers only the next request that is sent.
     let is_possible = spec.id == CommandId::XRead
         && client.is_answered()
-        && client.session.tracking().is_none_or(|tracking| !tracking.is_caching)
+        && !client.session.is_caching()
         && router.backend.nodes.routing.leader_node(location.shard).is_some()
         && has_explicit_ids();
     if !is_possible {

@@ -230,7 +230,9 @@ impl Frontend<RaftShards> {
     /// Adopts a catalog if it is newer. It need not come from a node.
     pub fn learn_catalog(&mut self, catalog: &Arc<Catalog>) {
         let old_order = self.router.backend.default_order();
+        let respread = self.catalog().map(|old| old.spread.difference(catalog.spread)).unwrap_or_default();
         if self.with_nodes(|nodes, cx| nodes.adopt_catalog(cx, catalog)) {
+            self.router.core.clients.close_active_in(respread);
             let (order, core) = (self.router.backend.default_order(), &mut self.router.core);
             if order != old_order && core.env.settings().order.is_none() {
                 for id in core.clients.select(|_| true) {

@@ -87,6 +87,20 @@ fn jobs_are_tasks_and_outlive_their_leader() {
 }
 
 #[test]
+fn a_job_never_shares_its_id_with_a_task_in_another_tube() {
+    let mut cluster = Cluster::start(1, &[&[1]], &[]);
+    let mut client = Client::connect(&start_proxy(&mut cluster, &[]));
+    let mut ids = Vec::new();
+    for tube in 0..20 {
+        ids.push(client.ask("put 0 0 1 1|x").replace("INSERTED ", ":"));
+        let put = redis::cmd("TASK.PUT").arg(format!("{{beanstalk}}tube{tube}")).arg("x").query(&mut cluster.connect());
+        ids.push(put.unwrap());
+    }
+    assert_eq!(std::collections::BTreeSet::from_iter(&ids).len(), ids.len(), "{ids:?}");
+    cluster.end();
+}
+
+#[test]
 fn clients_have_the_rights_of_the_default_user() {
     let text = |version, ports: &[u16], rules| {
         config_text(version, ports, &[&[1]]) + &format!("[[user]]\nname = \"default\"\nrules = \"{rules}\"\n")

@@ -1,6 +1,8 @@
-//! `SELECT` while the cluster is unreachable, `SWAPDB`, and `SCAN` over several shards. `tests/oracle/redis_cli.rs` tests databases through `redis-cli`.
+//! `SELECT` while the cluster is unreachable, `SWAPDB`, `SCAN` over several shards, and a change of `spread`.
+//! `tests/oracle/redis_cli.rs` tests databases through `redis-cli`.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::resp::Client;
 use crate::support::{Cluster, PATIENCE};
@@ -72,5 +74,44 @@ fn one_scan_returns_a_small_database_of_many_shards() {
     let replies = client.exchange(&pipeline);
     let head = |at: usize| String::from_utf8_lossy(&replies[at]).lines().skip(2).take(2).collect::<Vec<_>>().join(" ");
     assert_eq!([10, 11, 12, 14].map(head), ["0 *10", "0 *9", "0 *1", "0 *6"]);
+    cluster.end();
+}
+
+#[test]
+fn a_change_of_spread_hides_no_job_and_ends_only_the_waits_of_its_database() {
+    let cluster = Cluster::start(3, &[&[1, 2, 3], &[1, 2, 3]], &[]);
+    let [mut idle, mut blocked, mut other] = [1, 1, 2].map(|number| {
+        let mut client = client(&cluster);
+        client.ask(&format!("SELECT {number}"));
+        client
+    });
+    blocked.send("BLPOP waited 0");
+    other.send("BLPOP waited 0");
+    let is_changed = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        // The queue is empty most of the time. Its client is closed if the change finds a request in progress.
+        scope.spawn(|| {
+            let ask = |words: &[&str]| {
+                let mut client = client(&cluster);
+                client.ask("SELECT 1");
+                client.write(&[words]).and_then(|()| client.read()).ok()
+            };
+            while !is_changed.load(Ordering::Relaxed) {
+                let is_pushed = ask(&["RPUSH", "jobs", "x"]).is_some_and(|reply| reply.starts_with(b":"));
+                let popped = std::iter::repeat_with(|| ask(&["LPOP", "jobs"])).flatten().next();
+                assert!(!is_pushed || popped.as_deref() == Some(b"$1\r\nx\r\n"), "an acknowledged job is hidden");
+                // Leave the queue empty for a while.
+                ask(&["BLPOP", "jobs", "0.03"]);
+            }
+        });
+        let text = std::fs::read_to_string(cluster.config()).unwrap().replace("version = 1", "version = 2");
+        std::fs::write(cluster.config(), text + "\n[databases]\nspread = [0, 1]\n").unwrap();
+        let woken = blocked.read();
+        is_changed.store(true, Ordering::Relaxed);
+        assert_eq!(woken.unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    });
+    assert!(idle.ask("SWAPDB 1 3").contains("spread"));
+    assert_eq!(["SET k v", "SELECT 2", "RPUSH waited x"].map(|line| idle.ask(line)), ["+OK", "+OK", ":1"]);
+    assert_eq!(other.reply(), "*2 $6 waited $1 x");
     cluster.end();
 }

@@ -9,6 +9,7 @@ pub mod expiry;
 pub mod gray;
 pub mod handoff;
 mod lost_shard;
+mod respread;
 mod revert;
 mod sharing;
 mod story;

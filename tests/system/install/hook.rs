@@ -196,6 +196,7 @@ fn an_upgrade_fails_only_for_waits_that_it_cannot_resolve() {
         "a replica would be created on node `pontoon-2`, which cannot take it: [::1]:7001 is silent",
         "of its current nodes (`pontoon-2`) none answers, which is not a majority (`pontoon-2`: timeout)",
         "`spread` changes database 1, and no leader has reported whether it has keys here",
+        "`spread` changes database 1, and node `pontoon-2` has not reported its replica",
         "`clients = \"tls\"` needs a certificate, and proxy p has none: start it with --tls DIR",
         "`links = \"secret\"` would lock out a process: no information about node pontoon-2",
     ];

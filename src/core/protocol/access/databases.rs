@@ -4,12 +4,13 @@
 //! clients needs every database.
 
 use crate::protocol::command::{Category, CommandId, CommandSpec, Route};
+use crate::protocol::internal::pubsub::event_subject;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::Args;
 use crate::topology::DatabaseSet;
 
-/// The databases that one selector must allow. `current` is the selected one.
-pub(super) fn reached_by(spec: &CommandSpec, args: Args<'_>, current: u8) -> DatabaseSet {
+/// The databases that a command names or uses, which one selector must allow. `current` is the selected one.
+pub fn reached_by(spec: &CommandSpec, args: Args<'_>, current: u8) -> DatabaseSet {
     use CommandId as C;
     let selected = DatabaseSet::EMPTY.with(current);
     match spec.id {
@@ -21,6 +22,10 @@ pub(super) fn reached_by(spec: &CommandSpec, args: Args<'_>, current: u8) -> Dat
         // These settings decide whether other databases lose keys.
         C::Config if spec.name == "config|set" && names_memory_setting(args) => DatabaseSet::ALL,
         C::Select | C::SwapDb => with_named(DatabaseSet::EMPTY, args, 1..args.len()),
+        // Subscribers would take such a message for an event of that database.
+        C::Publish if let Some((number, _)) = args.from(1).next().and_then(|channel| event_subject(channel, b"")) => {
+            DatabaseSet::EMPTY.with(number)
+        }
         C::Move => with_named(selected, args, 2..args.len()),
         C::Copy => with_named(selected, args, (4..args.len()).filter(|at| args.is(at - 1, "db"))),
         C::Info | C::Role | C::Acl | C::Config | C::Cluster | C::Sentinel | C::Script => DatabaseSet::EMPTY,

@@ -14,6 +14,7 @@ mod tests;
 
 use std::sync::OnceLock;
 
+pub use databases::reached_by;
 pub use names::check_names;
 pub use revocation::revoked_users;
 

@@ -53,6 +53,9 @@ fn one_selector_must_allow_every_database_that_a_request_reaches() {
         (0, "CONFIG GET maxmemory", None),
         (1, "CONFIG SET hz 10 MAXMEMORY 1", Some(0)),
         (0, "SPUBLISH c m", None),
+        (1, "PUBLISH __keyevent@1__:expired k", None),
+        (1, "PUBLISH __keyevent@2__:expired k", Some(2)),
+        (1, "PUBLISH __keyspace@0__:k del", Some(0)),
         (0, "SCRIPT LOAD x", None),
         (0, "EVAL x 0", Some(0)),
     ] {

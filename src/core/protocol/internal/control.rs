@@ -595,6 +595,9 @@ pub struct ActivityReport {
     pub missing_memory_bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub poison: Option<crate::protocol::reports::poison::PoisonReport>,
+    /// Set while the catalog pauses writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<crate::protocol::reports::drain::DrainReport>,
 }
 
 /// A replica, as its node sees it.

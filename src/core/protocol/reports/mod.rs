@@ -4,6 +4,7 @@ pub mod autopilot;
 pub mod backups;
 pub mod catch_up;
 pub mod cpu;
+pub mod drain;
 pub mod health;
 pub mod indexes;
 pub mod key_counts;

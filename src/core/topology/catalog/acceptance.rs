@@ -42,6 +42,7 @@ impl Catalog {
             self.autopilot.bulks.clear();
         }
         self.spread = wanted.spread;
+        self.respreading = None;
         self.script_steps = wanted.script_steps;
         self.accept_nodes(wanted);
         self.accept_memory(wanted.memory);

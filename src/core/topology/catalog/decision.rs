@@ -15,10 +15,11 @@ use super::memory::MemoryChange;
 use super::recovery::RecoveryStep;
 use super::slots::{SlotChange, SlotPremise};
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
+use crate::topology::gates::WRITE_PAUSES_FROM;
 use crate::topology::history::CONFIRMATIONS_FROM;
 use crate::topology::placement::{Avoidance, FirstMembers};
 use crate::topology::{
-    Catalog, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
+    Catalog, DatabaseSet, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
 };
 
 /// An entry of the catalog's log, as JSON.
@@ -35,7 +36,13 @@ pub enum CatalogCommand {
         level: Level,
         #[serde(default, skip_serializing_if = "FirstMembers::is_empty")]
         first_members: FirstMembers,
+        /// The revision at which the databases whose kind it changes were found empty, with all writes paused.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        drained_at: Option<Revision>,
     },
+    /// Pauses all writes, so that these databases can change between spread and whole. `None` ends the pause, and so does an accepted
+    /// file. Requires feature level 9.
+    PauseWrites { databases: Option<DatabaseSet> },
     /// Records the first incarnation (data directory) under a node's name.
     RegisterNode { name: NodeName, incarnation: Incarnation },
     /// Replaces the incarnation of a node that lost its disk, and gives it a new replica of each of its shards. The proposer must verify
@@ -129,11 +136,28 @@ impl CatalogOutcome {
     }
 }
 
+/// What the catalog's leader has established before it proposed a file.
+struct Checks<'a> {
+    /// The feature level against which the file's nodes were checked.
+    level: Level,
+    first_members: &'a FirstMembers,
+    /// The databases that are known to be empty, and that nothing can write to.
+    drained: DatabaseSet,
+}
+
 impl Catalog {
     pub fn apply(&mut self, command: &CatalogCommand) -> CatalogOutcome {
         match command {
-            CatalogCommand::ProposeConfig { text, origin, level, first_members } => {
-                self.apply_config(text, origin, *level, first_members)
+            CatalogCommand::ProposeConfig { text, origin, level, first_members, drained_at } => {
+                let drained = self.respreading.filter(|_| *drained_at == Some(self.revision)).unwrap_or_default();
+                self.apply_config(text, origin, &Checks { level: *level, first_members, drained })
+            }
+            CatalogCommand::PauseWrites { databases: None } if self.respreading.is_none() => {
+                CatalogOutcome::Same { version: self.version }
+            }
+            CatalogCommand::PauseWrites { databases } => {
+                self.respreading = *databases;
+                self.changed()
             }
             CatalogCommand::RegisterNode { name, incarnation } => self.apply_register(name, *incarnation),
             CatalogCommand::ReplaceNode { name, old, new } => self.apply_replace(name, *old, *new),
@@ -170,7 +194,8 @@ impl Catalog {
     /// Like [`after`](Self::after), with these nodes for its new automatic shards.
     pub fn after_placing(&self, wanted: &ShardsConfig, first_members: &FirstMembers) -> Option<Self> {
         let mut after = self.clone();
-        let outcome = after.apply_config(&wanted.text, "shards.toml", self.level, first_members);
+        let checks = Checks { level: self.level, first_members, drained: DatabaseSet::ALL };
+        let outcome = after.apply_config(&wanted.text, "shards.toml", &checks);
         matches!(outcome, CatalogOutcome::Accepted { .. }).then_some(after)
     }
 
@@ -179,12 +204,13 @@ impl Catalog {
         let (text, origin) = (text.into(), origin.into());
         let file = ShardsConfig::parse(&text, &origin);
         let first_members = file.map(|file| self.first_members(&file, |_, _| Avoidance::None)).unwrap_or_default();
-        CatalogCommand::ProposeConfig { text, origin, level: self.level, first_members }
+        let drained_at = self.respreading.map(|_| self.revision);
+        CatalogCommand::ProposeConfig { text, origin, level: self.level, first_members, drained_at }
     }
 
-    fn apply_config(&mut self, text: &str, origin: &str, judged_by: Level, first: &FirstMembers) -> CatalogOutcome {
+    fn apply_config(&mut self, text: &str, origin: &str, checks: &Checks<'_>) -> CatalogOutcome {
         match ShardsConfig::parse(text, origin) {
-            Ok(wanted) => self.apply_file(&wanted, judged_by, first),
+            Ok(wanted) => self.apply_file(&wanted, checks),
             Err(error) => CatalogOutcome::Refused { version: self.version, reason: error.to_string() },
         }
     }
@@ -201,7 +227,7 @@ impl Catalog {
         })
     }
 
-    fn apply_file(&mut self, wanted: &ShardsConfig, judged_by: Level, first: &FirstMembers) -> CatalogOutcome {
+    fn apply_file(&mut self, wanted: &ShardsConfig, checks: &Checks<'_>) -> CatalogOutcome {
         let version = self.version;
         let refused = |reason| CatalogOutcome::Refused { version, reason };
         // An old log may hold a file that its release could not parse, and so refused.
@@ -235,14 +261,18 @@ impl Catalog {
                     .to_owned(),
             );
         }
-        if judged_by < self.level {
+        if checks.level < self.level {
             let reason = format!(
                 "the cluster's feature level has just changed to {}: its nodes must be checked again",
                 self.level
             );
             return CatalogOutcome::Unready { version, reason };
         }
-        let Some(shards) = self.placed_shards(wanted, first) else {
+        if self.level >= WRITE_PAUSES_FROM && !checks.drained.includes(self.spread.difference(wanted.spread)) {
+            let reason = "the cluster has just changed: the databases of `spread` must be checked again".to_owned();
+            return CatalogOutcome::Unready { version, reason };
+        }
+        let Some(shards) = self.placed_shards(wanted, checks.first_members) else {
             let reason = "the shards have just changed: the new ones must be placed again".to_owned();
             return CatalogOutcome::Unready { version, reason };
         };
@@ -287,10 +317,33 @@ mod tests {
         };
         let mut catalog = Catalog::found(ClusterId(1), 0, &file(1), &std::collections::BTreeMap::new());
         let (before, newer) = (catalog.clone(), ShardsConfig { level: Level(1), ..file(2) });
-        let outcome = catalog.apply_file(&newer, Level::FIRST, &FirstMembers::new());
+        let first_members = &FirstMembers::new();
+        let checks = |level| Checks { level, first_members, drained: DatabaseSet::EMPTY };
+        let outcome = catalog.apply_file(&newer, &checks(Level::FIRST));
         assert!(matches!(outcome, CatalogOutcome::Refused { version: 1, .. }), "{outcome:?}");
         assert_eq!(catalog, before);
         catalog.level = Level(1);
-        assert_eq!(catalog.apply_file(&newer, Level(1), &FirstMembers::new()), CatalogOutcome::Accepted { version: 2 });
+        assert_eq!(catalog.apply_file(&newer, &checks(Level(1))), CatalogOutcome::Accepted { version: 2 });
+    }
+
+    #[test]
+    fn spread_changes_only_at_the_revision_at_which_its_databases_were_drained() {
+        let nodes = "[[node]]\nname = 'n1'\naddr = 'h:1'\n[[shard]]\nname = 'a'\nnodes = ['n1']\n";
+        let first = ShardsConfig::parse(&format!("version = 1\n{nodes}"), "f").unwrap();
+        let edit = format!("version = 2\n{nodes}[databases]\nspread = [0, 1]\n");
+        let found = Catalog::found(ClusterId(1), 0, &first, &std::collections::BTreeMap::new());
+        let mut catalog = Catalog { level: WRITE_PAUSES_FROM, ..found };
+        let pause = |number| CatalogCommand::PauseWrites { databases: Some(DatabaseSet::EMPTY.with(number)) };
+        let waits = |catalog: &Catalog, command| matches!(catalog.foresee(&command), CatalogOutcome::Unready { .. });
+        assert!(waits(&catalog, catalog.proposal(&edit, "f")), "writes are not paused");
+        catalog.apply(&pause(2));
+        assert!(waits(&catalog, catalog.proposal(&edit, "f")), "another database was drained");
+        catalog.apply(&pause(1));
+        let late = catalog.proposal(&edit, "f");
+        catalog.apply(&CatalogCommand::PauseWrites { databases: None });
+        catalog.apply(&pause(1));
+        assert!(waits(&catalog, late), "writes were resumed in between");
+        assert_eq!(catalog.apply(&catalog.proposal(&edit, "f")), CatalogOutcome::Accepted { version: 2 });
+        assert_eq!(catalog.respreading, None);
     }
 }

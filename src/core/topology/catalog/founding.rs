@@ -46,6 +46,7 @@ impl Catalog {
             events: super::EventsRecord::default(),
             balance: config.balance.clone(),
             spread: config.spread,
+            respreading: None,
             script_steps: config.script_steps,
             level: config.level,
             raised: Revision(0),

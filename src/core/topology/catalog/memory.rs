@@ -174,6 +174,7 @@ mod tests {
             origin: "f".into(),
             level,
             first_members: Default::default(),
+            drained_at: None,
         })
     }
 

@@ -32,8 +32,8 @@ use super::config::{
     AccessConfig, BalanceConfig, CATALOG_NAME, NodeConfig, ShardSettings, ShardsConfig, UserList, check_name,
 };
 use super::{
-    ClusterId, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT, ShardId,
-    ShardName, Slot, Spread,
+    ClusterId, DatabaseSet, Epoch, HostPort, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, SLOT_COUNT,
+    ShardId, ShardName, Slot, Spread,
 };
 use autopilot::AutopilotRecord;
 use backups::{BackupRecord, RefusedBackup};
@@ -197,6 +197,9 @@ pub struct Catalog {
     pub balance: BalanceConfig,
     #[serde(default, skip_serializing_if = "Spread::is_default")]
     pub spread: Spread,
+    /// The databases that are about to change between spread and whole. While there are any, all writes are paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub respreading: Option<DatabaseSet>,
     /// The step limit of scripts, unless it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script_steps: Option<u32>,
@@ -384,6 +387,7 @@ impl Catalog {
             guards_loopback,
             balance,
             spread,
+            respreading,
             script_steps,
             level,
             raised,
@@ -407,6 +411,7 @@ impl Catalog {
             && (script_steps, backups, recovery) == (&other.script_steps, &other.backups, &other.recovery)
             && *refused_backups == other.refused_backups
             && *guards_loopback == other.guards_loopback
+            && *respreading == other.respreading
             && *events == other.events
             && *autopilot == other.autopilot
     }

@@ -15,6 +15,7 @@ mod poison;
 mod proposers;
 mod restart;
 mod scripts;
+mod spread;
 mod sweeping;
 mod tier;
 mod timing;

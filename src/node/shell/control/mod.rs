@@ -130,6 +130,7 @@ impl ControlPlane {
         spawn_local(catalog_fetch::hear(node()));
         spawn_local(loopback::guard(node()));
         spawn_local(upgrade::raise_old_catalog(node()));
+        self.preflight.borrow().start(node());
     }
 
     /// Starts the background work that this turn has queued.

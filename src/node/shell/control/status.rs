@@ -7,7 +7,7 @@ use crate::net::{Moment, cgroup};
 use crate::node::engine::ReplicaSummary;
 use crate::node::limits::disk_room::Room;
 use crate::node::members;
-use crate::node::replica::Replica;
+use crate::node::replica::{Replica, drain_report};
 use crate::node::shell::runtime::connections::Connections;
 use crate::node::shell::runtime::{Node, SharedNode};
 use crate::node::shell::telemetry::Telemetry;
@@ -45,6 +45,8 @@ pub async fn report(shared: &SharedNode, telemetry: &Telemetry, lists_proxies: b
     for replica in &mut replicas {
         let percent = ReplicaLoad::of(node.supervisor(), replica.shard).load.percent();
         replica.activity.cpu.get_or_insert_default().cpu_percent = percent;
+        // A restart would forget a pause that is not on disk.
+        replica.activity.drain.take_if(|drain| node.data().kept_revision() < drain.revision);
     }
     NodeReport {
         node: node.name().clone(),
@@ -163,6 +165,7 @@ pub fn replica_report(replica: &Replica, catalog: Option<&Catalog>, now: Moment,
             scripts: keyspace.scripts_report(),
             indexes: keyspace.indexes_report(),
             index_names: keyspace.index_names(INDEX_NAMES_MAX),
+            drain: catalog.and_then(|catalog| drain_report(replica, catalog)),
             sizes: (!keyspace.is_tiered())
                 .then(|| DataSizes { price_bytes: usage.bytes, footprint_bytes: keyspace.footprint() }),
             catch_up: record.and_then(|record| replica.catch_up_report(record)),

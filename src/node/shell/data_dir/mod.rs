@@ -437,6 +437,11 @@ impl NodeData {
         }
     }
 
+    /// The newest revision of the catalog that is on disk.
+    pub const fn kept_revision(&self) -> Revision {
+        self.kept_revision
+    }
+
     fn write_catalog(&mut self, catalog: &Catalog) -> Result<(), StorageError> {
         self.segments.check_in_place()?;
         self.dir.join_cluster(catalog.cluster)?;

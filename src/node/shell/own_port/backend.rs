@@ -294,11 +294,14 @@ impl OwnReplicas {
     }
 
     /// Returns the node's catalog if it has changed.
-    fn follow<'a>(&mut self, supervisor: &'a Supervisor) -> Option<&'a Arc<Catalog>> {
+    fn follow<'a>(&mut self, core: &mut Core<Self>, supervisor: &'a Supervisor) -> Option<&'a Arc<Catalog>> {
         self.level = supervisor.level();
         self.own_limits = supervisor.memory().own_limits();
         if self.catalog.as_ref().map(|known| known.revision) == supervisor.catalog().map(|catalog| catalog.revision) {
             return None;
+        }
+        if let Some((old, new)) = self.catalog.as_ref().zip(supervisor.catalog()) {
+            core.clients.close_active_in(old.spread.difference(new.spread));
         }
         self.catalog = supervisor.catalog().cloned();
         self.script_steps = supervisor.catalog().and_then(|catalog| catalog.script_limit());
@@ -337,6 +340,10 @@ impl OwnReplicas {
 
     /// The next request that may be sent to a replica.
     pub(super) fn next_request(&mut self, core: &mut Core<Self>) -> Option<Sent> {
+        // The replicas would refuse writes, and this port cannot retry.
+        if self.catalog.as_ref().is_some_and(|catalog| catalog.respreading.is_some()) {
+            return None;
+        }
         while let Some(client) = self.due.last().copied() {
             if let Some(sent) = next_of(core, client) {
                 return Some(sent);
@@ -451,7 +458,7 @@ impl Frontend<OwnReplicas> {
         let limit_bytes = plan.map(|plan| plan.own_port_bytes(supervisor.memory_used_bytes()) as usize);
         self.core().env.process().client_memory.limit(limit_bytes);
         self.at(now);
-        if let Some(catalog) = self.with_backend(|backend, _| backend.follow(supervisor)) {
+        if let Some(catalog) = self.with_backend(|backend, core| backend.follow(core, supervisor)) {
             self.follow_users(catalog.version, catalog.level, || catalog.users());
         }
     }

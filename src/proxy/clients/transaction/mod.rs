@@ -28,7 +28,7 @@ use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{Sha, is_call};
 use crate::protocol::{errors, search};
 use crate::proxy::process::Callee;
-use crate::topology::{Database, Selection, Slot};
+use crate::topology::{Database, DatabaseSet, Selection, Slot};
 
 /// The shard's reply to an empty transaction.
 pub const NO_REPLIES: &[u8] = b"*0\r\n";
@@ -292,6 +292,10 @@ impl Transaction {
 
     pub fn watches(&self) -> bool {
         !self.watched.is_empty()
+    }
+
+    pub(super) fn watches_in(&self, databases: DatabaseSet) -> bool {
+        self.watched.keys().any(|(database, _)| databases.contains(*database))
     }
 
     /// The single shard that owns `slots` and the transaction's first slot, or `None` if there are no slots. Only `EXEC` checks all of its

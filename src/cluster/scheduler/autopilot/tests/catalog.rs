@@ -98,7 +98,7 @@ fn new_shards_avoid_silent_nodes_and_need_first_members() {
     let members = model.catalog.first_members(&file, avoidance);
     assert!(members.len() == 8 && members.values().all(|nodes| nodes.len() == 3 && !nodes.contains(&node(2))));
     let (text, origin, level) = (file.text.to_string(), "f".to_owned(), Level::NEWEST);
-    let bare = CatalogCommand::ProposeConfig { text, origin, level, first_members: BTreeMap::new() };
+    let bare = CatalogCommand::ProposeConfig { text, origin, level, first_members: BTreeMap::new(), drained_at: None };
     assert!(matches!(model.catalog.apply(&bare), CatalogOutcome::Unready { .. }));
 }
 

@@ -88,6 +88,11 @@ impl Table {
         self.queues.iter().flat_map(|queues| queues.iter()).flat_map(|position| self.records_at(*position))
     }
 
+    /// The number of positions that hold queues, which is the same on all replicas.
+    pub fn queue_positions(&self) -> usize {
+        self.queues.as_ref().map_or(0, |queues| queues.len())
+    }
+
     /// The grades and positions of big keys, biggest first.
     pub fn big_places(&self) -> impl Iterator<Item = BigPlace> {
         self.big.iter().flat_map(|big| big.iter().copied())

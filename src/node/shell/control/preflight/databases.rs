@@ -1,10 +1,11 @@
 //! Determines what blocks a change of which databases are spread. No I/O.
 //!
 //! A number that switches between spread and whole refers to a different database, so clients would no longer see its keys. The change
-//! waits until all shard leaders report that it has none. Keys written during the switch remain, and `status` reports them.
+//! waits until all shard leaders report that it has none. Only then is it worth a `write_pause`, which establishes that.
 
 use crate::protocol::internal::control::{Hindrance, ReplicaReport};
 use crate::protocol::internal::frame::Role;
+use crate::topology::gates::WRITE_PAUSES_FROM;
 use crate::topology::{Catalog, Database, ShardRecord};
 
 /// The databases that are visible to clients under `before`, but not under `after`.
@@ -16,6 +17,9 @@ pub fn hidden(before: &Catalog, after: &Catalog) -> Vec<Database> {
 pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaReport]) -> Vec<Hindrance> {
     let reason = |shard: &ShardRecord| {
         let first = hidden.first()?;
+        if catalog.level < WRITE_PAUSES_FROM {
+            return Some(format!("`spread` changes {first}, which needs `pontoon upgrade --finish` first"));
+        }
         let leaders = replicas.iter().filter(|replica| replica.shard == shard.id && replica.role == Role::Leader);
         let Some(leader) = leaders.max_by_key(|replica| replica.term).filter(|leader| leader.readable) else {
             return Some(format!("`spread` changes {first}, and no leader has reported whether it has keys here"));
@@ -26,6 +30,9 @@ pub fn hindrances(catalog: &Catalog, hidden: &[Database], replicas: &[ReplicaRep
                 "`spread` changes {database}, which has {keys} keys here that would become unreachable: flush it \
                  first, or use another number"
             ));
+        }
+        if let Some(silent) = shard.all_replicas().find(|it| replicas.iter().all(|report| report.replica != it.id)) {
+            return Some(format!("`spread` changes {first}, and node `{}` has not reported its replica", silent.node));
         }
         // No replica counts the keys of a frozen slot.
         let moves = !catalog.moves_wanted(shard.id).is_empty();

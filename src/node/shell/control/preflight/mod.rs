@@ -2,8 +2,8 @@
 //!
 //! The catalog's state machine decides only by the catalog's content, which does not say whether a node is dead. So the proposer checks
 //! that here. A blocked file is not rejected permanently: its sender retries (`cluster::reload::proposal`), and the file is accepted once
-//! the node is up. Safety does not depend on this, but on the groups' own rules (`consensus::next_step`). The checks only avoid
-//! changes that would stall halfway, or that the data does not allow (`cluster::client::feasibility`).
+//! the node is up. The safety of a membership change does not depend on this, but on the groups' own rules (`consensus::next_step`). The
+//! checks avoid changes that would stall halfway, or that the data does not allow (`cluster::client::feasibility`, `write_pause`).
 //!
 //! Every process proposes its file, and all have the same one. So each text is checked once, and all concurrent proposers get that result.
 //! `pontoon plan` runs the same checks as a dry run ([`foresee`]).
@@ -11,6 +11,7 @@
 mod databases;
 mod indexes;
 mod needs;
+mod write_pause;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -25,14 +26,17 @@ use crate::cluster::security::TlsSurvey;
 use crate::net::{Moment, spawn_local};
 use crate::node::answers::Ticket;
 use crate::node::shell::runtime::{Node, SharedNode};
-use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport};
+use crate::protocol::internal::control::{ControlReply, ControlRequest, Hindrance, NodeReport, ReplicaReport};
 use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::history::LAST_PRICED;
 use crate::topology::placement::{Avoidance, FirstMembers};
-use crate::topology::{Catalog, CatalogCommand, CatalogOutcome, Level, NodeName, ShardName, ShardsConfig, ShardsFile};
+use crate::topology::{
+    Catalog, CatalogCommand, CatalogOutcome, Level, NodeName, Revision, ShardName, ShardsConfig, ShardsFile,
+};
 use needs::{Found, FoundNodes, Needs};
+use write_pause::WritePause;
 
 /// Maximum number of files checked concurrently. Further proposers are told to retry.
 const CHECKS_MAX: usize = 16;
@@ -68,9 +72,15 @@ struct Waits {
 pub struct Preflight {
     inquiries: Vec<Inquiry>,
     waits: Option<Waits>,
+    write_pause: Rc<WritePause>,
 }
 
 impl Preflight {
+    /// Starts the task that runs for as long as the node does.
+    pub fn start(&self, shared: SharedNode) {
+        spawn_local(Rc::clone(&self.write_pause).end_abandoned(shared));
+    }
+
     /// The cached result, if this file was found to be blocked a moment ago.
     fn fresh(&self, text: &str, now: Moment) -> Option<CatalogOutcome> {
         let waits = self.waits.as_ref().filter(|waits| waits.text == text && now.since(waits.since) < FRESH)?;
@@ -79,8 +89,11 @@ impl Preflight {
 
     /// The nodes that have not answered the check of this text.
     fn silent(&self, text: &str, answers: &FoundNodes) -> BTreeSet<NodeName> {
-        let inquiry = self.inquiries.iter().find(|inquiry| inquiry.text == text);
-        inquiry.map(|inquiry| inquiry.needs.silent(answers).into_keys().collect()).unwrap_or_default()
+        self.inquiry(text).map(|inquiry| inquiry.needs.silent(answers).into_keys().collect()).unwrap_or_default()
+    }
+
+    fn inquiry(&self, text: &str) -> Option<&Inquiry> {
+        self.inquiries.iter().find(|inquiry| inquiry.text == text)
     }
 
     /// Joins a running check of the same text. Returns the asker if there is none.
@@ -103,7 +116,7 @@ pub fn handle_proposal(preflight: &mut Preflight, node: &mut Node, ticket: Ticke
     }
     if let Some((text, asker)) = inquire(preflight, node, text, Asker { ticket, origin: Some(origin) }) {
         // The catalog decides on a file that needs no nodes, or that it will reject.
-        propose(node, &[ticket], (text, FirstMembers::new()), asker.origin.unwrap_or_default());
+        propose(node, &[ticket], (text, FirstMembers::new()), None, asker.origin.unwrap_or_default());
     }
 }
 
@@ -200,24 +213,52 @@ pub fn start_checks(preflight: &Rc<RefCell<Preflight>>, node: &Node, shared: &Sh
             let silent = preflight.borrow().silent(&text, &answers);
             let assessed = if checks_data { assess(&shared, &text, reports, &silent).await } else { None };
             let (first_members, feasibility) = assessed.unzip();
-            let (node, preflight) = (&mut *shared.borrow_mut(), &mut *preflight.borrow_mut());
-            let catalog = node.supervisor().catalog().map(AsRef::as_ref);
-            if let Some(at) = preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
-                let mut inquiry = preflight.inquiries.swap_remove(at);
-                if !inquiry.needs.first_members.is_empty() {
-                    inquiry.needs = needs(node, &text, first_members).unwrap_or(inquiry.needs);
+            let feasibility: Feasibility = feasibility.unwrap_or_default();
+            let mut hindrances =
+                review(&mut preflight.borrow_mut(), &shared.borrow(), &text, first_members, &answers, &replicas);
+            hindrances.extend(shut_out);
+            let is_proposed = |inquiry: &Inquiry| inquiry.askers.iter().any(|asker| asker.origin.is_some());
+            let is_acceptable =
+                hindrances.is_empty() && feasibility.refusal.is_none() && feasibility.hindrances.is_empty();
+            let mut drained_at = None;
+            if !hidden.is_empty() && is_acceptable && preflight.borrow().inquiry(&text).is_some_and(is_proposed) {
+                let write_pause = Rc::clone(&preflight.borrow().write_pause);
+                match write_pause.drain(&shared, hidden.iter().map(|database| database.number()).collect()).await {
+                    Ok(revision) => drained_at = Some(revision),
+                    Err(hindrance) => hindrances.push(hindrance),
                 }
-                let mut hindrances = inquiry.needs.hindrances(&answers);
-                hindrances.extend(catalog.into_iter().flat_map(|it| databases::hindrances(it, &hidden, &replicas)));
-                hindrances.extend(
-                    catalog.zip(ends_search).and_then(|(it, setting)| indexes::hindrance(it, setting, &replicas)),
-                );
-                hindrances.extend(shut_out);
-                decide(preflight, node, inquiry, &hindrances, feasibility.unwrap_or_default());
+            }
+            let (node, preflight) = (&mut *shared.borrow_mut(), &mut *preflight.borrow_mut());
+            if let Some(at) = preflight.inquiries.iter().position(|inquiry| inquiry.text == text) {
+                let inquiry = preflight.inquiries.swap_remove(at);
+                decide(preflight, node, inquiry, &hindrances, feasibility, drained_at);
             }
             node.wake();
         });
     }
+}
+
+/// Updates the needs of a file with the nodes that were chosen for its new shards, and returns what blocks it.
+fn review(
+    preflight: &mut Preflight,
+    node: &Node,
+    text: &str,
+    first_members: Option<FirstMembers>,
+    answers: &FoundNodes,
+    replicas: &[ReplicaReport],
+) -> Vec<Hindrance> {
+    let Some(inquiry) = preflight.inquiries.iter_mut().find(|inquiry| inquiry.text == text) else { return Vec::new() };
+    if !inquiry.needs.first_members.is_empty()
+        && let Some(placed) = needs(node, text, first_members)
+    {
+        inquiry.needs = placed;
+    }
+    let mut hindrances = inquiry.needs.hindrances(answers);
+    if let Some(catalog) = node.supervisor().catalog() {
+        hindrances.extend(databases::hindrances(catalog, &inquiry.needs.hidden, replicas));
+        hindrances.extend(inquiry.needs.ends_search.and_then(|setting| indexes::hindrance(catalog, setting, replicas)));
+    }
+    hindrances
 }
 
 /// Where the edit's new shards go, and whether the cluster's data allows it. `None` if the catalog would reject it by now.
@@ -264,6 +305,7 @@ fn decide(
     inquiry: Inquiry,
     hindrances: &[Hindrance],
     feasibility: Feasibility,
+    drained_at: Option<Revision>,
 ) {
     let (proposing, asking): (Vec<_>, Vec<_>) = inquiry.askers.into_iter().partition(|a| a.origin.is_some());
     for asker in asking {
@@ -275,7 +317,7 @@ fn decide(
         return refuse(node, &tickets, reason);
     }
     let Some(hindrance) = hindrances.first().or(feasibility.hindrances.first()) else {
-        return propose(node, &tickets, (inquiry.text, inquiry.needs.first_members), origin);
+        return propose(node, &tickets, (inquiry.text, inquiry.needs.first_members), drained_at, origin);
     };
     let (reason, version) = (hindrance.to_string(), node.supervisor().catalog().map_or(0, |catalog| catalog.version));
     let outcome = CatalogOutcome::Unready { version, reason: reason.clone() };
@@ -290,13 +332,23 @@ fn decide(
 }
 
 /// Proposes a file to the catalog's log, on behalf of all its proposers.
-fn propose(node: &mut Node, tickets: &[Ticket], (text, first_members): (String, FirstMembers), origin: String) {
+fn propose(
+    node: &mut Node,
+    tickets: &[Ticket],
+    (text, first_members): (String, FirstMembers),
+    drained_at: Option<Revision>,
+    origin: String,
+) {
     if let Some(outcome) = lacking_level(node, &text) {
         let reply = ControlReply::Decided(outcome);
         return tickets.iter().for_each(|ticket| answer(node, *ticket, &reply));
     }
     let level = node.supervisor().catalog().map_or(Level::OLDEST, |catalog| catalog.level);
-    registration::propose_all(node, tickets, &[CatalogCommand::ProposeConfig { text, origin, level, first_members }]);
+    registration::propose_all(
+        node,
+        tickets,
+        &[CatalogCommand::ProposeConfig { text, origin, level, first_members, drained_at }],
+    );
 }
 
 /// A file that needs a higher feature level waits for it. Other nodes than the leader redirect the proposal instead.

@@ -48,7 +48,7 @@ fn may_check_one<B: Backend>(router: &Router<B>, id: ClientId) -> bool {
     B::COORDINATES
         && router.has_several_shards()
         && !session.in_multi()
-        && session.tracking().is_none_or(|tracking| !tracking.is_caching)
+        && !session.is_caching()
         && router.backend.enabled_level() >= CHECKED_READS_FROM
 }
 

@@ -46,7 +46,7 @@ impl Store {
         })
     }
 
-    /// The job with this ID, its data and its tube. A job from `TASK.PUT` may share its ID with another; then the first tube by name wins.
+    /// The job with this ID, its data and its tube. Jobs from before feature level 9 may share an ID; then the first tube by name wins.
     fn seek_job<'a>(&'a self, space: FullKey<'_>, id: &[u8], clock: LogTime) -> Option<(Tube<'a>, Task, &'a [u8])> {
         let id = TaskId::parse(id)?;
         let jobs =

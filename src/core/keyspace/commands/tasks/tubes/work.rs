@@ -5,7 +5,7 @@ use super::super::life::Retry;
 use super::super::take::write_row;
 use super::history::{JobHistory, TubeHistory};
 use super::look::first_delayed;
-use super::{key_in_space, number, ttr_ms};
+use super::{Tube, key_in_space, number, ttr_ms};
 use crate::keyspace::call::clocks::QueueClock;
 use crate::keyspace::call::{
     AwaitedType, Block, BlockingCommand, CommandResult, Commands, ErrorReply, Write, WriteCall, integer,
@@ -14,6 +14,7 @@ use crate::keyspace::store::slot_data::Changed;
 use crate::keyspace::value::{DATE_MAX_MS, Queue, Task, TaskId, TaskLine, TaskState, Text};
 use crate::protocol::beanstalk::reply::TubeReport;
 use crate::protocol::errors;
+use crate::topology::gates::UNIQUE_JOB_IDS_FROM;
 
 pub const COMMANDS: Commands = &[
     ("bs.put", Write(put)),
@@ -32,6 +33,8 @@ pub const COMMANDS: Commands = &[
 
 /// Below feature level 2: the maximum number of jobs that one `kick` makes ready.
 const KICKED_MAX: usize = 10_000;
+/// The most queues that a `put` searches for its next ID.
+const SEARCHED_QUEUES_MAX: usize = 16;
 /// The `chance` for which [`Queue::next_to_take`] keeps its normal order.
 const USUAL_ORDER: u64 = 1;
 
@@ -42,6 +45,8 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
     let (priority, delay_seconds, ttr_seconds) = (number(args, 3)? as u32, number(args, 4)?, number(args, 5)?);
     call.check_length(data.len() as u64)?;
     let last = call.text(space)?.and_then(Text::as_integer).and_then(|last| u64::try_from(last).ok());
+    let is_usable = |id: &u64| call.keyspace.level() < UNIQUE_JOB_IDS_FROM || is_surely_unused(call, space, *id);
+    let next = last.map(|last| last + 1).filter(is_usable);
     let put = call.edit_queue(key, |queue, clock| {
         if let Err(error) = queue.check_room() {
             return (Changed::No, Err(error));
@@ -49,7 +54,7 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
         // After `TASK.PUT` has added tasks, IDs continue from its numbering.
         let history = TubeHistory::of(queue);
         let is_next = |id: &u64| history.tasks == queue.task_count() && queue.get(&TaskId::Number(*id)).is_none();
-        let id = last.map(|last| last + 1).filter(is_next).map_or(clock.number, |id| id.min(clock.number));
+        let id = next.filter(is_next).map_or(clock.number, |id| id.min(clock.number));
         let lease_ms = ttr_seconds.max(1) * 1000;
         let mut task = Task { priority, lease_ms, ..Task::new(TaskId::Number(id), id, clock.date_ms) };
         if delay_seconds > 0 {
@@ -64,6 +69,15 @@ fn put(call: &mut WriteCall<'_>) -> CommandResult {
     call.keyspace.replace_text(space, Text::integer(id));
     call.reply.integer(id);
     Ok(())
+}
+
+/// Whether no tube of a space has this ID from `TASK.PUT`. Among many queues, skipping IDs is cheaper than finding out.
+fn is_surely_unused(call: &WriteCall<'_>, space: &[u8], id: u64) -> bool {
+    let space = call.keyspace.selected(space);
+    let table = call.keyspace.slot(space.slot()).and_then(|slot| slot.table(space.database));
+    let has_id = |tube: Tube<'_>| tube.queue.get(&TaskId::Number(id)).is_some();
+    table.is_none_or(|table| table.queue_positions() <= SEARCHED_QUEUES_MAX)
+        && !call.keyspace.tubes(space, call.keyspace.log_time()).any(has_id)
 }
 
 /// `tube ... timeout`: replies like `TASK.TAKE`, but with the lease duration in place of the date.
