@@ -14,8 +14,8 @@ EXEMPTIONS = [
      "Vert.x stays on a hung master, as on Redis"),
     ("own|announced", "hang", "(go-redis|asynq)/sentinel", ".*", "stuck",
      "go-redis stays on a hung master if its Sentinel hangs too, as on Redis"),
-    ("own", "hang", "go-redis/(cluster|readonly)", "subscriber", "stuck",
-     "a subscriber of go-redis stays on a hung master, as on Redis"),
+    ("own", "hang", "(go-redis|lettuce)/(cluster|readonly)", "subscriber", "stuck",
+     "a subscriber of go-redis or Lettuce stays on a hung master, as on Redis"),
     ("own|replica-port", "depart|hang|move", "lettuce/(cluster|readonly)", "all-nodes", "stuck",
      "Lettuce sends SCRIPT LOAD to a listed node even if it has failed, as on Redis"),
     # README.md has the cause of the next two, and the evidence from `--layouts redis-masters`.
