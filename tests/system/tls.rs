@@ -128,7 +128,8 @@ fn tls_and_then_certificates_are_demanded_when_all_proxies_can() {
     client(&cluster.proxies[3].address, &dir).flush().unwrap();
     cluster.nodes["n1"].signal("CONT");
     assert_eq!(early.read(&mut [0]).unwrap(), 0);
-    exchange(&mut plain[0], "EXISTS early\r\n", ":0\r\n");
+    let mut later = client(&cluster.proxies[3].address, &dir);
+    exchange(&mut later, "SET later 1\r\nEXISTS early\r\n", "+OK\r\n:0\r\n");
     until("the end of a proxy without a certificate", || cluster.proxies[2].ended().ok_or_else(String::new));
     await_text(&["needs a certificate, and this proxy has none"], || cluster.log("proxy2"));
 

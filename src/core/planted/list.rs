@@ -1,6 +1,6 @@
-//! The planted bugs, each with the fault that it causes.
+//! The planted bugs of proxies and nodes, each with the fault that it causes.
 
-bugs! {
+with_control_bugs! {
     /// After a restart, new entries are applied before the older ones that are still on disk.
     ReplayOvertaken,
     /// A restart replays entries from disk that are not known to be committed.
@@ -109,8 +109,6 @@ bugs! {
     UnheardItemChosen,
     /// A request over several shards flags no read over all keys if it runs in a round.
     SharesUnmarked,
-    /// A backup's cut drops the parts whose verdict is only in another shard's log.
-    CutSplitsRound,
     /// Documents are equal only if their pieces are.
     JsonEqualByPieces,
     /// Finding a name in a large object is charged by the runs that it scans.
@@ -127,28 +125,10 @@ bugs! {
     HopelessVoterThrottles,
     /// Reads stay with a slow follower.
     ReadsStick,
-    /// A drained node gets leaders as soon as it looks healthy.
-    DrainedLeaderReturns,
-    /// A suspect keeps leading the catalog.
-    SuspectKeepsCatalog,
-    /// A suspect keeps its leaders unless a node in the leader zones can take them.
-    DrainObeysZones,
-    /// A suspect keeps the shards whose slots are moving.
-    DrainObeysHeld,
-    /// A suspect keeps a shard if the only replica that could take over is leaving.
-    DrainSkipsLeaving,
     /// Each late message of one outage counts as a strike.
     OneStrikeIsBad,
     /// A candidate waits no longer for its votes after failed elections.
     VoteWaitFixed,
-    /// A node is a suspect as soon as one proxy lacks it.
-    OneProxyDecides,
-    /// Any number of nodes may be suspects.
-    AllSuspect,
-    /// A voter counts as caught up although it cannot reach another.
-    CutVoterCounts,
-    /// A follower that lacks few entries counts as caught up, however old they are.
-    CaughtUpByEntries,
     /// Any number of forks may overfill their pool.
     PoolIgnored,
     /// Scripts may keep adding data however far the node is above its limit.
@@ -169,14 +149,8 @@ bugs! {
     LongEntryAcknowledgedEarly,
     /// The log frees the segment that has the first pieces of a long entry.
     FirstPiecesFreed,
-    /// A follower ends the locks of its shards when it takes a cut, instead of those of their forks.
-    CutEndsLocks,
     /// A cut lacks the keys whose time has passed, although their shards have not removed them.
     CutDropsExpired,
-    /// A follower loads whichever cluster's backup it finds at its location.
-    FollowsAnyCluster,
-    /// A stopped backup reports success without a restore point from after the signal.
-    BackupStopsEarly,
     /// Leases keep running while a shard has no leader.
     LeasesByLogTime,
     /// The jump of a new shard's clock at its first slot counts against leases.
@@ -195,8 +169,6 @@ bugs! {
     StoppedReplicaRelays,
     /// A new replica counts as a voter while its shard still needs the old members.
     NewcomerVotesEarly,
-    /// A lower `replicas` drops members whether they work or not.
-    WorkingReplicaDropped,
     /// The commands of a transaction or write set are not estimated by the state that they find.
     EstimatedBeforeRequest,
     /// A command keeps its engine beyond the allowance.
@@ -498,20 +470,6 @@ bugs! {
     BatchSkipsItem,
     /// A batch keeps its later items although they hold up the first, or overtake a blocked client.
     BatchNeverShortened,
-    /// A superseded recovery replaces shards.
-    AnyRecoveryCommits,
-    /// A recovery ignores the entries that a survivor has not applied.
-    SurvivorTailDropped,
-    /// A survivor's copy of a slot displaces the one that a healthy shard serves.
-    UncommittedCopyWins,
-    /// A recovered slot skips as many versions however old its copy is.
-    FixedVersionSkip,
-    /// A shard whose nodes are merely down is replaced.
-    LeaderlessCalledLost,
-    /// A shard is replaced although the outcome of one of its moves is open.
-    RecoveredDuringMove,
-    /// A recovery aborts locks whose transactions have committed.
-    SurvivingDecisionDropped,
     /// A recovered shard executes the retry of a write that the lost one has executed.
     RetryOutlivesRecovery,
     /// `restore --to` takes an expired key for a live one.
@@ -532,42 +490,16 @@ bugs! {
     RecentRemovalUnnoted,
     /// `WATCH` overlooks a field that expires before `EXEC`.
     FieldExpiryUnwatched,
-    /// A planner's decision applies although the file or the shard has changed since.
-    LateDecisionApplies,
-    /// A decision about slots applies although the file has changed since, or another decision came first.
-    LateRebalanceApplies,
-    /// A minute is measured without the work of a node that did not report.
-    SilentNodeLooksIdle,
-    /// Slots move without a daily limit.
-    SlotBudgetIgnored,
-    /// An edit resets measured shards to equal numbers of slots.
-    EditResetsSlots,
-    /// A planner's decision applies during a pause.
-    DecisionIgnoresPause,
-    /// A planner's decision may remove a voter without replacing it.
-    DecisionDropsVoter,
-    /// The limits of the spread count only the nodes that respond.
-    RepairCrowdsZone,
-    /// Repair starts however many hosts are silent.
-    RepairDuringPartition,
-    /// Copies in progress do not count against their target's room.
-    RoomIgnoresMoves,
     /// A replica keeps the state that a panic has left half changed, and carries on.
     PanicIgnored,
     /// A contained panic leaves a script's work limit in force on its thread.
     PanicKeepsMeter,
     /// A skipped write leaves no cached reply, so its retry in the log runs.
     SkipCachesNoError,
-    /// A stopped shard is replaced although one of its replicas does not answer.
-    SilentReplicaIgnored,
     /// A sealed replica rejoins its group after a restart.
     SealForgotten,
-    /// A restore does not notice that participants have applied a commit record that it has skipped.
-    SkipLeavesHalfUnnoticed,
     /// A node adopts a catalog that a proxy sends.
     PushedCatalogAdopted,
-    /// A cache evicts keys before its catalog has been raised from an old feature level.
-    EvictsBeforeRaise,
     /// The first election after a restart only adds 1 to the term.
     TermReused,
     /// A replica keeps running although its leader has committed other entries.
@@ -582,8 +514,6 @@ bugs! {
     ProxyOutlivesRevert,
     /// A backup waits for log entries that a revert has removed.
     BackupAwaitsLostEntries,
-    /// A backup keeps the catalog from before a revert.
-    BackupKeepsCatalog,
     /// The nodes of stale documents count as neighbours (I14).
     StaleNodesCount,
     /// A search ignores the nodes that are not linked yet (I13).
@@ -604,28 +534,12 @@ bugs! {
     TarantoolEmptyLeads,
     /// A participant keeps what it has prepared for a coordinator that is silent.
     AbandonedPrepareKept,
-    /// A cluster that was refused a backup may try again.
-    RefusalForgotten,
-    /// A backup takes over from a running backup of another cluster with the same ID.
-    CloneTakesOver,
     /// A move's target dates an import by a clock that an earlier, uncommitted import is about to raise.
     JumpOvertaken,
     /// A move's target takes the delay of the last piece for a difference between the shards' clocks.
     TransitIgnored,
-    /// A proxy or tool takes the cluster of the first node that answers.
-    FirstClusterWins,
-    /// A file is proposed to a cluster that only a minority of its nodes has named.
-    UnconfirmedFileProposed,
-    /// A backup that starts again keeps the mark of its earlier end.
-    EndMarkKept,
     /// A move evicts keys although it is the autopilot's, or although room is being freed.
     MoveEvictsEarly,
-    /// The moves of a later edit inherit an earlier edit's `--force`.
-    ForceInherited,
-    /// Delays that a node's own traffic explains make it a suspect.
-    OwnTrafficIsSuspect,
-    /// A former leader's bursts count as proof that its link is fast.
-    OldBurstProvesSpeed,
     /// A writable Tarantool server leads although another has been elected in a later term.
     TarantoolOldTermLeads,
     /// A Tarantool server gets reads although it does not follow its group's leader.
@@ -672,28 +586,12 @@ bugs! {
     RemoteLinkTrusted,
     /// A client on another machine logs in as a `nopass` user.
     NopassAdmitsStrangers,
-    /// Links on loopback begin to need the secret although a connected process lacks it.
-    SecretRequiredEarly,
-    /// An edit ends the need for the secret although a user still has a password.
-    EditReopensLinks,
-    /// A stale copy of the file may undo accepted changes.
-    StaleCopyUndoes,
-    /// An edit of the memory limit, or a restore, brings back the file's eviction policy.
-    EditResetsPolicy,
-    /// A cluster whose logs are behind a stopped backup takes it over.
-    RevertTakesOver,
     /// Any client may write to a database that an import holds.
     HoldAdmitsWrites,
-    /// A change of `spread` counts keys before the writes in progress have ended.
-    DrainCountsEarly,
-    /// A change of `spread` does not wait until every follower has paused writes.
-    DrainSkipsFollowers,
     /// A leader accepts writes while the catalog pauses them.
     PauseAdmitsWrites,
     /// A replica serves a request that was routed under an earlier `spread`.
     OldSpreadServed,
-    /// An import deletes its copy when the source restarts empty.
-    ImportFollowsEmptySource,
     /// A replica from a copied directory votes before it has heard from all voters.
     CopyVotesEarly,
     /// Such a replica votes for a log although another voter has a more complete one.

@@ -18,6 +18,8 @@ macro_rules! bugs {
     };
 }
 
+#[macro_use]
+mod control;
 mod list;
 
 pub use self::list::Bug;

@@ -69,6 +69,13 @@ fn send(cluster: &Cluster, requests: &redis::Pipeline) -> Connection {
     client
 }
 
+/// Below order limit `all`, a transaction over two shards has a coordinator, and takes part in no round.
+fn without_rounds(cluster: &Cluster) -> Connection {
+    let mut client = cluster.connect();
+    redis::cmd("CLIENT").arg("ORDER").arg(4).exec(&mut client).unwrap();
+    client
+}
+
 /// Waits until all replicas of a shard have stopped in a way that `is_so` accepts. Returns the value for `--skip`.
 fn await_stopped(cluster: &Cluster, shard: &str, is_so: impl Fn(&Value) -> bool) -> String {
     await_stopped_replicas(cluster, (shard, NODES.len()), is_so)
@@ -249,26 +256,35 @@ fn an_endless_loop_costs_each_node_one_restart() {
 
 #[test]
 #[ignore = "a long run: tests/long-runs slow"]
-fn a_commit_is_skipped_whole_and_a_write_set_only_with_consent() {
+fn a_commit_is_skipped_whole_and_a_write_set_or_a_round_only_with_consent() {
     let mut cluster = with_bug("");
     let (in_a, in_b) = (key(A, "old"), key(B, "old"));
     let values = |cluster: &Cluster| cluster.connect().mget::<_, (u64, u64)>(&[&in_a, &in_b]).unwrap();
 
     // The shard of the first key coordinates.
-    let _client = send(&cluster, redis::pipe().atomic().set(&in_b, BAD).incr(&in_a, 1));
+    let mut client = without_rounds(&cluster);
+    client.send_packed_command(&redis::pipe().atomic().set(&in_b, BAD).incr(&in_a, 1).get_packed_pipeline()).unwrap();
     let label = await_stopped(&cluster, "b", |poison| poison["entry"]["summary"]["kind"] == "cross-shard commit");
     restart_all(&mut cluster);
     await_stopped(&cluster, "b", has_state);
     assert!(done(&skip(&cluster, &label, &["--yes"])).contains("the transaction is aborted on all shards"));
     assert_eq!(values(&cluster), (1, 1));
 
-    redis::pipe().atomic().incr(&in_a, 1).set(&in_b, BAD).exec(&mut cluster.connect()).unwrap();
+    redis::pipe().atomic().incr(&in_a, 1).set(&in_b, BAD).exec(&mut without_rounds(&cluster)).unwrap();
     let label = await_stopped(&cluster, "b", |poison| poison["entry"]["summary"]["kind"] == "cross-shard write set");
     restart_all(&mut cluster);
     await_stopped(&cluster, "b", has_state);
     refused(&skip(&cluster, &label, &["--yes"]), &format!("keys: \"{in_b}\". Add --partial"));
     assert!(done(&skip(&cluster, &label, &["--yes", "--partial"])).contains("may have been acknowledged"));
     assert_eq!(values(&cluster), (2, 1));
+
+    let _client = send(&cluster, redis::pipe().atomic().incr(&in_a, 1).set(&in_b, BAD));
+    let label = await_stopped(&cluster, "b", |poison| poison["entry"]["summary"]["kind"] == "part of a round");
+    restart_all(&mut cluster);
+    await_stopped(&cluster, "b", has_state);
+    refused(&skip(&cluster, &label, &["--yes"]), "Add --partial");
+    done(&skip(&cluster, &label, &["--yes", "--partial"]));
+    assert_eq!(values(&cluster), (3, 1));
     cluster.end();
 }
 
@@ -299,7 +315,7 @@ fn x6_an_interrupted_recovery_leaves_the_old_replicas_sealed_and_can_be_run_agai
 fn a_panic_in_a_read_or_a_prepare_fails_only_that_request() {
     for (failpoint, memory) in [("panic", ""), ("panic", TINY_MEMORY), ("panic-in-prepare", "")] {
         let cluster = start(memory, &[], |_| format!("{failpoint}:{BAD}"));
-        let (mut client, in_a, in_b) = (cluster.connect(), key(A, "old"), key(B, "old"));
+        let (mut client, in_a, in_b) = (without_rounds(&cluster), key(A, "old"), key(B, "old"));
         let (error, command) = if failpoint == "panic" {
             (client.hget::<_, _, ()>(key(B, "hash"), BAD).unwrap_err(), "HGET")
         } else {

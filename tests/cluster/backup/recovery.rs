@@ -75,7 +75,9 @@ fn a_lost_shard_is_skipped_by_an_export_and_replaced_in_place() {
         lose(&mut cluster, &["n4", "n5"], "`pontoon recover --in-place`");
         let export = |flags: &[&str]| cluster.run(&[&["export", file.to_str().unwrap()], flags].concat());
         refused(&export(&["--timeout-ms=1"]), "--skip-lost");
-        let exported: Value = serde_json::from_str(&done(&export(&["--skip-lost", "--json"]))).unwrap();
+        let exported = export(&["--skip-lost", "--json"]);
+        assert_eq!(exported.status.code(), Some(3), "the file lacks the queues: {}", printed(&exported));
+        let exported: Value = serde_json::from_slice(&exported.stdout).unwrap();
         assert_eq!(exported["missing"], json!({"shards": ["b"], "slots": [[8192, 16383]]}));
 
         refused(&cluster.run(&["recover", "--in-place"]), "--yes");

@@ -164,6 +164,7 @@ fn a_long_pipeline_of_scripts_and_commands_runs_in_order_and_an_outage_looks_lik
 
     cluster.nodes.get_mut("n1").unwrap().kill();
     assert_eq!(client.get::<_, u32>(300).unwrap_err().code(), Some("LOADING"));
+    assert_eq!(client.incr::<_, _, u32>(300, 1).unwrap_err().code(), Some("LOADING"));
     assert!(client.get::<_, u32>(300).unwrap_err().is_io_error());
     cluster.end();
 }

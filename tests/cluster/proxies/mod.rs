@@ -74,7 +74,10 @@ fn a_hung_proxy_makes_lists_and_unknown_ids_time_out() {
     assert_eq!(clients[0].ask(&format!("client unblock {}", ids[1])), ":0");
     assert!(clients[0].ask(&format!("client unblock {}", ids[2])).starts_with("-TIMEOUT another proxy"));
     cluster.proxies.remove(2).kill();
-    until_true("the dead proxy is forgotten", || clients[0].ask(&format!("client kill id {}", ids[2])) == ":0");
+    // A command with effects that times out closes its connection.
+    until_true("the dead proxy is forgotten", || {
+        client(&cluster, 0).ask(&format!("client kill id {}", ids[2])) == ":0"
+    });
     cluster.end();
 }
 

@@ -87,7 +87,11 @@ impl Mirrored {
 
     /// The documented switch.
     pub fn switch(self, replica: &RedisServer) -> String {
-        let drained = self.ask("MIRROR.DRAIN 30000");
+        self.switch_after("MIRROR.DRAIN 30000", replica)
+    }
+
+    fn switch_after(self, drain: &str, replica: &RedisServer) -> String {
+        let drained = self.ask(drain);
         assert!(!drained.contains("ERR"), "{drained}");
         let compared = self.compare(replica);
         assert!(compared.status.success() && printed(&compared).contains("keys are equal"), "{}", printed(&compared));
@@ -181,7 +185,9 @@ fn follows_through_faults(mut replica: RedisServer, dialect: &str, memory: &'sta
         it.await_replica(&replica);
     }
     assert_eq!(cmd("FCALL_RO").arg("one").arg(0).query(&mut replica.connect()), Ok(1));
-    assert!(it.switch(&replica).contains("queues and groups of the cluster that were left out: 1"));
+    assert!(it.ask("MIRROR.DRAIN 30000").contains("queues and groups that were left out: 1"));
+    let compared = it.switch_after("MIRROR.DRAIN 30000 ALLOW-LEFT-OUT", &replica);
+    assert!(compared.contains("queues and groups of the cluster that were left out: 1"), "{compared}");
 }
 
 #[test]

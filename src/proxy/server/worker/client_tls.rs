@@ -201,7 +201,9 @@ impl<B: BackendLinks> Worker<B> {
                 socket.from.is_some() && !matches!(socket.transport, Transport::Unknown) && socket.policy < policy
             };
             if self.clients[index].as_ref().is_some_and(is_below) {
-                self.client_broke(ClientId(index as u32));
+                // Unlike those of a client that has left, its waiting requests must not run.
+                self.frontend.forget_client(ClientId(index as u32));
+                self.clients[index] = None;
             }
         }
     }

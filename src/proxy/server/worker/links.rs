@@ -258,6 +258,9 @@ impl<B: BackendLinks> Worker<B> {
                 Inflowing::End => return self.link_broke(node, &LinkError::Socket("closed by the node".to_owned())),
                 Inflowing::Broken(error) => return self.link_broke(node, &LinkError::Socket(os_reason(&error))),
             }
+            if !self.tls.knows_catalog {
+                self.take_first_catalog();
+            }
         }
         if self.links[node.at()].inflow.is_readable() {
             self.again.push(Socket::Link(node));

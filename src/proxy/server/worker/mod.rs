@@ -256,9 +256,6 @@ impl<B: BackendLinks> Worker<B> {
             self.read(socket);
         }
         self.relieve_memory();
-        if !self.tls.knows_catalog {
-            self.take_first_catalog();
-        }
         if self.now >= self.next_tick() {
             self.ticked = self.now;
             self.frontend.tick(self.now, self.clock.wall());
