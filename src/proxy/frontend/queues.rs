@@ -6,12 +6,12 @@ use super::Frontend;
 use super::backend_features::{BackendFeatures, FeatureSet};
 use crate::net::time_zones::time_zone;
 use crate::protocol::command::{CommandId, CommandSpec, QueueHandling, TakeRequest, command_of};
-use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option, to_parts};
+use crate::protocol::queue_parts::{PartRequests, SEVERAL_PARTS, put_option};
 use crate::protocol::resp::request::{Args, Span, parse_array, second_argument};
 use crate::proxy::clients::{Acceptance, KEPT_BYTES_MAX, Misplaced, State};
 use crate::proxy::features::Beanstalk;
 use crate::proxy::process::ClientId;
-use crate::proxy::routing::Scatter;
+use crate::proxy::routing::{Scatter, queue_parts};
 
 const ONLY_BEANSTALK: &str = "ERR this command is internal to the port for clients of beanstalkd";
 const IN_MULTI: &str = "ERR TASK.TAKE cannot be ATTACHED in a transaction: send it outside MULTI";
@@ -109,10 +109,7 @@ impl<B: BackendFeatures> Frontend<B> {
         {
             return self.router.refuse_known(id, UNKNOWN_ZONE);
         }
-        let env = &self.router.core.env;
-        let chance =
-            || xxhash_rust::xxh3::xxh3_64_with_seed(&env.stats().requests.get().to_le_bytes(), env.settings().seed);
-        let parts = match to_parts(args, chance) {
+        let parts = match queue_parts(&self.router.core.env, args) {
             Ok(Some(parts)) => parts,
             Ok(None) => return self.handle_single_queue(id, spec, args, large),
             Err(error) => return self.router.refuse_known(id, error),

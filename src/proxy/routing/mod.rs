@@ -31,7 +31,7 @@ pub use self::order::reads::{continue_read, hold_reply, next_reply, prefer_run};
 pub use self::order::staging::{Omission, measure_for};
 pub use self::order::{PipelineOrder, wants_key_counts};
 pub use self::replies::Merged;
-pub use self::route::KeyLocation;
+pub use self::route::{KeyLocation, queue_parts};
 pub use self::router::Router;
 pub use self::scan::{CursorRanges, parse_cursor};
 pub use self::scatter::{PartReply, Scatter, SplitPlan, merge_replies};

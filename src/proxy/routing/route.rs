@@ -8,9 +8,10 @@ use super::router::Router;
 use super::scatter::{Scatter, SplitPlan};
 use crate::protocol::command::{CommandId, CommandSpec, Merge, command_of};
 use crate::protocol::errors;
+use crate::protocol::queue_parts::{PartRequests, to_parts};
 use crate::protocol::resp::request::{Args, write_array};
 use crate::proxy::clients::{Acceptance, Answer, Deadline, Misplaced, Request, RequestKey, State};
-use crate::proxy::process::{ClientId, CommandClass, INTERNAL_CLIENT, ShardIndex};
+use crate::proxy::process::{ClientId, CommandClass, Env, INTERNAL_CLIENT, ShardIndex};
 use crate::topology::{Selection, Slot};
 
 /// The most keys in one `gat`. This is more than fit in its request line.
@@ -45,6 +46,13 @@ pub(super) fn send_parts<B: Backend>(
         let part = router.core.requests[parent].scatter_mut().parts[index];
         router.enqueue(part, location);
     }
+}
+
+/// Rewrites a request to a partitioned queue. A random choice of a part stays the same until the next request is accepted.
+pub fn queue_parts(env: &Env, args: Args<'_>) -> Result<Option<PartRequests>, &'static str> {
+    to_parts(args, || {
+        xxhash_rust::xxh3::xxh3_64_with_seed(&env.stats().requests.get().to_le_bytes(), env.settings().seed)
+    })
 }
 
 impl<B: Backend> Router<B> {

@@ -28,6 +28,25 @@ fn peak_mebibytes(process: &Process) -> u64 {
 }
 
 #[test]
+fn a_pipeline_of_puts_to_a_partitioned_queue_shares_commits_and_keeps_its_order() {
+    let cluster = Cluster::start(1, &[&[1], &[1], &[1]], &[]);
+    let (mut client, mut pipeline) = (cluster.connect(), redis::pipe());
+    for number in 0..200 {
+        pipeline.cmd("TASK.PUT").arg("named#16").arg(number).arg("ID").arg(format!("t{}", number % 100)).ignore();
+        pipeline.cmd("TASK.PUT").arg("unnamed#16").arg(number).ignore();
+    }
+    pipeline.exec(&mut client).unwrap();
+    let ids = Vec::from_iter((0..100).map(|number| format!("t{number}")));
+    assert_eq!(redis::cmd("TASK.GET").arg("named#16").arg(ids).query(&mut client), Ok(Vec::from_iter(100..200)));
+    assert_eq!(redis::cmd("TASK.READY").arg("unnamed#16").query(&mut client), Ok(200));
+    let status = cluster.status();
+    let entries =
+        status["shards"].as_array().unwrap().iter().map(|shard| shard["replicas"][0]["applied"].as_u64().unwrap());
+    assert!(entries.sum::<u64>() < 400, "each put has an entry of its own: {status}");
+    cluster.end();
+}
+
+#[test]
 fn reads_between_writes_keep_their_place_while_leaders_die() {
     let mut cluster = Cluster::start(3, &[&[1, 2, 3]], &[]);
     cluster.start_proxy(&["--deadline-ms", "15000"]);
@@ -164,7 +183,7 @@ fn a_long_pipeline_of_scripts_and_commands_runs_in_order_and_an_outage_looks_lik
 
     cluster.nodes.get_mut("n1").unwrap().kill();
     assert_eq!(client.get::<_, u32>(300).unwrap_err().code(), Some("LOADING"));
-    assert_eq!(client.incr::<_, _, u32>(300, 1).unwrap_err().code(), Some("LOADING"));
+    assert_eq!(redis::pipe().incr(300, 1).get(300).exec(&mut client).unwrap_err().code(), Some("LOADING"));
     assert!(client.get::<_, u32>(300).unwrap_err().is_io_error());
     cluster.end();
 }

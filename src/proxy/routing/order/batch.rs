@@ -183,7 +183,9 @@ const fn is_transaction<B: Backend>(request: &Request<B>) -> bool {
 /// Whether a coordinator executes a command outside `MULTI` as its shards would.
 pub(super) fn can_be_item(spec: &CommandSpec, args: Args<'_>) -> bool {
     let has_route = match spec.route {
-        Route::OneShard => !spec.may_wait(args) && !spec.is_sort() && spec.queue.is_none(),
+        // The proxy follows a worker's commands, or splits them by part.
+        Route::OneShard if spec.queue.is_some() => spec.id == CommandId::TaskPut,
+        Route::OneShard => !spec.may_wait(args) && !spec.is_sort(),
         Route::Split(_) => spec.is_write() || args.len() == 2 || spec.reads_named_keys(args),
         Route::Script => true,
         Route::Connection | Route::EveryShard(_) | Route::Cursor | Route::Search => false,

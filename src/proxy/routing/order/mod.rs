@@ -19,13 +19,13 @@ use self::batch::{Batch, BatchPacer};
 use self::messages::{DeferredRequests, follows_message};
 use self::reads::{Run, joins_run, may_check_reads};
 use super::backend::Backend;
+use super::route::queue_parts;
 use super::router::Router;
 use crate::planted::{self, Bug};
 use crate::protocol::command::{CommandGroup, CommandId, CommandSpec, Flag, Route};
 use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
-use crate::protocol::queue_parts::PartedName;
-use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span};
+use crate::protocol::resp::request::{Args, Form, Parsed, RequestParser, Span, second_argument};
 use crate::proxy::clients::{Acceptance, BackendState, Client, ClientProtocol, Request, Requests, State};
 use crate::proxy::process::{ClientId, OrderLimit, ShardIndex};
 use crate::topology::Slot;
@@ -402,10 +402,15 @@ impl<B: Backend> Router<B> {
         };
         let all_match = if spec.id == CommandId::Exec {
             self.core.clients[id].session.transaction().is_some_and(|transaction| transaction.slots().all(check))
+        } else if spec.queue.is_some()
+            && let Ok(Some(parts)) = queue_parts(&self.core.env, args)
+        {
+            let database = self.selection(id).database;
+            let keys = parts.requests.iter().filter_map(|request| second_argument(request));
+            // A take names further parts after its first.
+            spec.id != CommandId::TaskTake && keys.map(|key| database.slot(key)).all(check)
         } else {
-            let has_parts = |at| PartedName::of(args.get(at)).is_some();
-            !(spec.queue.is_some() && spec.key_positions(args).any(has_parts))
-                && spec.slots(args, self.selection(id)).all(check)
+            spec.slots(args, self.selection(id)).all(check)
         };
         all_match && has_any
     }

@@ -61,6 +61,7 @@ fn a_request_waits_for_other_slots_unless_the_pipeline_exceeds_the_limit() {
         ("4", "DEL @a; DEL @a; DEL @a; DEL @a; DEL @b", &[5]),
         ("5", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a", &[1; 5]),
         ("all", "DEL @a; DEL @b; DEL @a; DEL @b; DEL @a", &[1; 5]),
+        ("all", "TASK.RELEASE q#4 :1:1 1; TASK.ACK q#4 :1:2 1; TASK.DEL q#4:1 :1:3; TASK.DEL q#4 :2:1", &[3, 1]),
         ("1", "DEL @a; DEL @b", &[2]),
         ("1", "DEL @a; DEL @b; CLIENT ORDER all; DEL @a; DEL @b", &[2, 1, 1]),
     ] {
