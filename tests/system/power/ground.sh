@@ -54,6 +54,8 @@ ldd "$pontoon" | grep -o '/[^ ]*' | while read -r library; do
   mkdir -p "guest$(dirname "$library")"
   cp -L "$library" "guest$library"
 done
+# Only this cache tells the loader about libraries outside its default directories.
+install -D -m 644 /etc/ld.so.cache guest/etc/ld.so.cache
 cc -shared -fPIC -O1 -o guest/lib/lie.so "$here/lie.c"
 (cd guest && find . | busybox cpio -o -H newc 2>/dev/null) >initramfs.new
 mv initramfs.new initramfs
