@@ -161,7 +161,8 @@ pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOut
     if let Some(reason) = catalog.unconfirmed_opening(file) {
         return (after, CatalogOutcome::Refused { version: catalog.version, reason });
     }
-    let outcome = after.apply(&catalog.proposal(&*file.text, "plan"));
+    let first_members = catalog.first_members(file, |_, _| super::placement::Avoidance::None);
+    let outcome = after.apply_as_checked(&file.text, "plan", &first_members);
     (after, outcome)
 }
 

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, PATIENCE, await_text, printed};
 
 #[test]
 fn nothing_is_taken_behind_a_select_that_could_not_be_answered() {
@@ -113,5 +113,20 @@ fn a_change_of_spread_hides_no_job_and_ends_only_the_waits_of_its_database() {
     assert!(idle.ask("SWAPDB 1 3").contains("spread"));
     assert_eq!(["SET k v", "SELECT 2", "RPUSH waited x"].map(|line| idle.ask(line)), ["+OK", "+OK", ":1"]);
     assert_eq!(other.reply(), "*2 $6 waited $1 x");
+    cluster.end();
+}
+
+#[test]
+fn plan_and_apply_accept_a_change_of_spread() {
+    let cluster = Cluster::start(1, &[&[1], &[1]], &[]);
+    let text = std::fs::read_to_string(cluster.config()).unwrap().replace("version = 1", "version = 2");
+    let edit = cluster.data("edit.toml");
+    std::fs::write(&edit, text + "\n[databases]\nspread = [0, 1]\n").unwrap();
+    for command in [&["plan"][..], &["apply", "--yes"]] {
+        let output = cluster.run(&[command, &[edit.to_str().unwrap()]].concat());
+        assert!(output.status.success(), "{command:?}: {}", printed(&output));
+    }
+    let mut client = client(&cluster);
+    await_text(&["spread"], || client.ask("SWAPDB 1 2"));
     cluster.end();
 }

@@ -194,9 +194,18 @@ impl Catalog {
     /// Like [`after`](Self::after), with these nodes for its new automatic shards.
     pub fn after_placing(&self, wanted: &ShardsConfig, first_members: &FirstMembers) -> Option<Self> {
         let mut after = self.clone();
-        let checks = Checks { level: self.level, first_members, drained: DatabaseSet::ALL };
-        let outcome = after.apply_config(&wanted.text, "shards.toml", &checks);
+        let outcome = after.apply_as_checked(&wanted.text, "shards.toml", first_members);
         matches!(outcome, CatalogOutcome::Accepted { .. }).then_some(after)
+    }
+
+    /// Applies a file to a copy of the catalog, on the assumption that it passes the checks of the catalog's leader.
+    pub(in crate::topology) fn apply_as_checked(
+        &mut self,
+        text: &str,
+        origin: &str,
+        first_members: &FirstMembers,
+    ) -> CatalogOutcome {
+        self.apply_config(text, origin, &Checks { level: self.level, first_members, drained: DatabaseSet::ALL })
     }
 
     /// The command that proposes a file, on the assumption that all nodes respond.
