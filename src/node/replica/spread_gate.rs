@@ -20,7 +20,7 @@ pub struct SpreadGate {
     /// The `spread` of the requests that pass without a check. `None` during a pause.
     open_for: Option<Spread>,
     spread: Spread,
-    /// The databases that are about to change, and the revision that says so.
+    /// The databases that are about to change, and the catalog revision that lists them.
     pause: Option<(DatabaseSet, Revision)>,
 }
 
