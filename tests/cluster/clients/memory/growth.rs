@@ -35,7 +35,9 @@ fn m7_all_shards_together_overshoot_by_one_request_also_after_a_crash() {
         &["MULTI", "SETBIT key:# 64000000 1", "EXEC"],
         &["EVAL return(redis.call('SET',KEYS[1],('x'):rep(8e6))) 1 key:#"],
     ] {
-        assert_eq!(client_of(&cluster).ask("FLUSHALL"), "+OK");
+        // `FLUSHALL` returns at its commit point. The memory is free once every shard has applied it, for which a read waits.
+        let mut client = client_of(&cluster);
+        assert_eq!([client.ask("FLUSHALL"), client.ask("DBSIZE")], ["+OK", ":0"]);
         let replies = from_all(&cluster, 32, lines);
         assert_eq!(replies.iter().filter(|reply| reply.contains("OOM ")).count(), 30, "{lines:?}: {replies:?}");
     }
