@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::support::resp::Client;
-use crate::support::{Cluster, PATIENCE, RedisServer, setting, until_true};
+use crate::support::{Cluster, PATIENCE, RedisServer, free_ports, metric, setting, until_true};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
@@ -43,6 +43,8 @@ const ROLES: [(usize, &[&str]); 7] = [
 const FIRST_BLOCKER: usize = 5;
 const STRINGS: [&str; 6] = ["s0", "s1", "s2", "s4", "s5", "s{l0}"];
 const LISTS: [&str; 4] = ["l0", "l1", "l4", "l8"];
+/// The key of an invalidation that empties the whole cache.
+const ALL_KEYS: &str = "_";
 /// `S` and `L` stand for a key, and `N` for a number.
 const READS: [&str; 5] = ["get S", "get S", "mget S S S", "llen L", "lrange L 0 -1"];
 const WRITES: [&str; 10] = [
@@ -155,6 +157,8 @@ struct Run {
     random: StdRng,
     ours: Side,
     theirs: Side,
+    /// The addresses of the proxies' metrics.
+    admins: Vec<String>,
     /// The lists for which each blocked connection waits.
     blocked: BTreeMap<usize, Vec<&'static str>>,
     /// For each connection, the keys that Redis may still track, but which an extra invalidation has removed here.
@@ -224,7 +228,7 @@ impl Run {
         let ours = &self.ours.connections[number].pushes.invalidations;
         let ours = &ours[..count.unwrap_or(ours.len())];
         for key in &self.theirs.connections[number].pushes.invalidations {
-            let is_known = ours.contains(key) || self.untracked[number].contains(key);
+            let is_known = ours.iter().any(|it| it == key || it == ALL_KEYS) || self.untracked[number].contains(key);
             assert!(is_known, "connection {number} has no invalidation of {key} {when}, {}", self.context());
         }
     }
@@ -281,12 +285,18 @@ impl Run {
 
     fn compare_pushes(&mut self, number: usize, is_actor: bool, requests: &[String]) {
         self.assert_invalidated(number, None, "at all");
-        let [ours, theirs] =
+        let [mut ours, theirs] =
             [&mut self.ours, &mut self.theirs].map(|side| std::mem::take(&mut side.connections[number].pushes));
         let names = |key: &String| requests.iter().any(|line| line.split(' ').any(|word| word == key));
         let is_compound = requests[0] == "multi" || requests[0].starts_with("eval");
         let is_read = ["get", "mget", "llen", "lrange"].iter().any(|name| requests[0].starts_with(name));
         self.untracked[number].retain(|key| !(theirs.invalidations.contains(key) || is_actor && is_read && names(key)));
+        // On a busy machine, a node's invalidations may be late, and the proxy then empties the caches instead of waiting.
+        if ours.invalidations.extract_if(.., |key| key == ALL_KEYS).count() > 0 {
+            let late_fences = metric(&self.admins[ROLES[number].0], "pontoon_proxy_late_fences_total ");
+            assert!(late_fences > Some(0), "connection {number} has lost its cache for no reason, {}", self.context());
+            self.untracked[number].extend(STRINGS.into_iter().chain(LISTS).map(str::to_owned));
+        }
         for key in &ours.invalidations {
             let is_extra = !theirs.invalidations.contains(key);
             assert!(!is_extra || names(key), "connection {number} has an invalidation of {key}, {}", self.context());
@@ -318,13 +328,15 @@ fn clients_at_two_proxies_see_what_they_see_on_one_redis() {
     let seed = setting("PONTOON_SEED").unwrap_or_else(rand::random);
     println!("PONTOON_SEED={seed}");
     let mut cluster = Cluster::start(3, &[&[1], &[2], &[3]], &[]);
-    (0..2).for_each(|_| cluster.start_proxy(&["--workers", "3"]));
+    let admins = Vec::from_iter(free_ports(2).iter().map(|port| format!("127.0.0.1:{port}")));
+    admins.iter().for_each(|admin| cluster.start_proxy(&["--workers", "3", "--admin-listen", admin]));
     let redis = RedisServer::redis_8(&[]);
     let proxies = &cluster.proxies[cluster.proxies.len() - 2..];
     let mut run = Run {
         random: StdRng::seed_from_u64(seed),
         ours: Side::open(|proxy| Client::open(&proxies[proxy].address, PATIENCE).unwrap()),
         theirs: Side::open(|_| redis.client()),
+        admins,
         blocked: BTreeMap::new(),
         untracked: Default::default(),
         used: BTreeMap::new(),
