@@ -285,6 +285,8 @@ with_control_bugs! {
     InvalidationBeforeValue,
     /// A cross-shard commit leaves the invalidation of other shards' keys to those shards.
     InvalidatedOnlyAtFinish,
+    /// A round's keys are not invalidated before their shard runs its part.
+    InvalidatedOnlyAtRun,
     /// An invalidation waits for all outstanding replies of its connection.
     InvalidationBehindReplies,
     /// Messages and blocking replies do not wait for earlier invalidations.

@@ -282,6 +282,39 @@ fn a_proxy_that_has_just_started_sends_invalidations_before_messages() {
     cluster.end();
 }
 
+/// One shard runs its part of a round before the other. The second shard commits more slowly here, because it has followers.
+#[test]
+fn a_cache_never_keeps_the_half_of_an_mset_whose_other_half_it_has_read() {
+    let mut cluster = Cluster::start(4, &[&[1], &[2, 3, 4]], &[]);
+    cluster.start_proxy(&[]);
+    cluster.await_health();
+    let [mut writer, mut cache] = [0, 1].map(|proxy| Line::resp3(&cluster.proxies[proxy].address));
+    cache.send("CLIENT TRACKING ON").gets("OK");
+    // Returns the next reply, and whether the key was invalidated before it.
+    let mut get = |key: &str, watched: &str| {
+        let mut is_invalidated = false;
+        cache.send(&format!("GET {key}"));
+        loop {
+            match cache.read() {
+                push if push.starts_with('>') => is_invalidated |= push.contains(watched) || push.contains("nil"),
+                reply => return (reply, is_invalidated),
+            }
+        }
+    };
+    for (number, [read, cached]) in (0..400).zip([["{a}1", "{d}2"], ["{d}2", "{a}1"]].into_iter().cycle()) {
+        get(cached, cached);
+        writer.send(&format!("MSET {read} {number} {cached} {number}"));
+        let (mut value, mut is_invalidated) = (String::new(), false);
+        while value != number.to_string() {
+            let (reply, was_invalidated) = get(read, cached);
+            (value, is_invalidated) = (reply, is_invalidated || was_invalidated);
+        }
+        assert!(is_invalidated, "{read} is {number}, and the cache still has the old {cached}");
+        writer.gets("OK");
+    }
+    cluster.end();
+}
+
 /// Django Channels subscribes without waiting for the confirmation, and publishes on another connection at once.
 #[test]
 fn a_subscription_does_not_wait_for_the_confirmation_of_an_earlier_one() {

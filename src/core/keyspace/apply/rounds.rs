@@ -43,6 +43,9 @@ impl Apply<'_> {
             && rounds.part_of(part.round).is_none()
             && part.contents().locks().all(is_free)
         {
+            if self.recording().changes && !planted::is(Bug::InvalidatedOnlyAtRun) {
+                self.state.recorder.staged_changes(part.contents());
+            }
             self.state.ledger.add_part(lock, part);
         }
         Ok(())

@@ -13,6 +13,7 @@ use crate::keyspace::value::Value;
 use crate::protocol::command::{CommandId, resolve};
 pub use crate::protocol::internal::pubsub::EventClass;
 use crate::protocol::internal::pubsub::{Notice, NoticeKind, notices};
+use crate::protocol::internal::round::StagedPart;
 use crate::protocol::internal::txn::Operation;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::wire::Wire;
@@ -113,7 +114,7 @@ impl Recorder {
         for operation in Operation::all_in(write_set) {
             match operation {
                 Operation::Command { selection, request, .. } if parse_array(request, &mut spans).is_ok() => {
-                    self.foreign_command(selection.database, Args::new(request, &spans));
+                    self.coming_command(selection.database, Args::new(request, &spans));
                 }
                 Operation::Put { database, key, .. } | Operation::Remove { database, key } => {
                     self.record_change(FullKey::new(database, key), None);
@@ -124,7 +125,22 @@ impl Recorder {
         }
     }
 
-    fn foreign_command(&mut self, database: Database, args: Args<'_>) {
+    /// Records the keys that a round's part may write. Another shard may run its own part first, and a client that sees the result must
+    /// not have these keys cached any more. They are locked, so it cannot cache their old values again.
+    #[cold]
+    pub fn staged_changes(&mut self, part: StagedPart<'_>) {
+        if part.others().next().is_none() {
+            return;
+        }
+        let mut spans = Vec::new();
+        for item in part.items() {
+            if parse_array(item.request, &mut spans).is_ok() {
+                self.coming_command(item.selection.database, Args::new(item.request, &spans));
+            }
+        }
+    }
+
+    fn coming_command(&mut self, database: Database, args: Args<'_>) {
         let Some(spec) = resolve(args).ok().filter(|spec| spec.is_write()) else { return };
         if matches!(spec.id, CommandId::FlushDb | CommandId::FlushAll | CommandId::SwapDb) {
             return self.foreign_flush();

@@ -3,10 +3,11 @@
 use super::tests::{block, lock, log};
 use crate::keyspace::tests::{apply, newest, read, tick, try_apply, try_read};
 use crate::keyspace::{Applied, Keyspace, Loader, Read, ReadAt, SlowLimit, begin_entry, is_fenced, review_part};
-use crate::keyspace::{Entry, reply_cache::BORN_MS};
+use crate::keyspace::{Entry, Recording, reply_cache::BORN_MS};
 use crate::protocol::command::command_of;
 use crate::protocol::internal::identity::Identity;
 use crate::protocol::internal::key_locks::KeyLock;
+use crate::protocol::internal::pubsub::{Notice, notices};
 use crate::protocol::internal::round::{FENCED, Item, Receipt, Settled, StagedPart, choose};
 use crate::protocol::internal::txn::TxnStep;
 use crate::protocol::resp::request::request_of;
@@ -95,6 +96,28 @@ fn only_the_chosen_items_run_in_order_and_once() {
     }
     assert_eq!(apply(&mut keyspace, NOW, "INCR b"), ":1\r\n");
     assert!(keyspace.ledger().oldest_lock().is_none() && keyspace.ledger().rounds().part_bytes() == 0);
+}
+
+#[test]
+fn caches_lose_a_written_key_before_any_shard_can_run_its_part() {
+    let changed = |keyspace: &mut Keyspace| {
+        let mut keys = Vec::new();
+        keyspace.take_notices(|batch| {
+            keys.extend(notices(batch).map(|notice| match notice {
+                Notice::Changed { key, .. } => String::from_utf8_lossy(key).into_owned(),
+                _ => "an event".to_owned(),
+            }));
+        });
+        keys.join(", ")
+    };
+    let mut keyspace = shard();
+    keyspace.set_recording(Recording { events: true, changes: true });
+    assert!(stage(&mut keyspace, 1, "SET a 1;GET b;DEL c"));
+    assert_eq!(changed(&mut keyspace), "a, c");
+    // A weak read may have cached the old value again.
+    keyspace.set_recording(Recording { events: false, changes: true });
+    run(&mut keyspace, 1, &[0]);
+    assert_eq!(changed(&mut keyspace), "a");
 }
 
 #[test]
