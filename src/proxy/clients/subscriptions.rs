@@ -86,13 +86,12 @@ pub enum Invalidation {
 }
 
 impl Tracking {
-    /// Whether the keys that the next command reads are tracked.
+    /// Whether the client may cache what the next command reads.
     pub const fn tracks_next(&self) -> bool {
         match self.mode {
-            TrackingMode::Reads => true,
+            TrackingMode::Reads | TrackingMode::Broadcast => true,
             TrackingMode::OptIn => self.is_caching,
             TrackingMode::OptOut => !self.is_caching,
-            TrackingMode::Broadcast => false,
         }
     }
 }

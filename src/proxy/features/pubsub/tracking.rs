@@ -22,7 +22,7 @@ use crate::protocol::internal::frame::ReplyHead;
 use crate::protocol::internal::pubsub::{Notice, TopicKind, notices};
 use crate::protocol::resp::reply::ReplyWriter;
 use crate::protocol::script::listed_keys;
-use crate::proxy::clients::{Invalidation, Session};
+use crate::proxy::clients::{Invalidation, Session, TrackingMode};
 use crate::proxy::forward::{Clients, Request};
 use crate::proxy::process::{ClientId, ClientRef, NodeIndex};
 use crate::topology::{ShardId, WriteId};
@@ -191,10 +191,7 @@ impl TrackedKeys {
         request.parsed_body().any_command(&mut Vec::new(), |args| {
             let spec = resolve(args).ok().filter(|spec| spec.flags.has(Flag::Read) || spec.route == Route::Script);
             for key in spec.into_iter().flat_map(|spec| spec.key_positions(args)).map(|at| args.get(at)) {
-                match self.is_overtaken(key, request.accepted_at, Some((origin, seen))) {
-                    true => overtaken.push(key.into()),
-                    false => self.add(key, reader),
-                }
+                overtaken.extend(self.track_key(key, request, Some((origin, seen)), clients));
             }
             false
         });
@@ -206,14 +203,27 @@ impl TrackedKeys {
         clients[request.client].session.tracking().filter(|_| request.backend.is_tracked)?;
         let Some(keys) = listed_keys(list) else { return Some(Invalidation::All) };
         let position = self.last_reply.filter(|(answered, _)| *answered == id).map(|(_, position)| position);
-        let mut overtaken = Vec::new();
-        for key in keys {
-            match self.is_overtaken(key, request.accepted_at, position) {
-                true => overtaken.push(key.into()),
-                false => self.add(key, clients.reference(request.client)),
-            }
-        }
+        let overtaken = Vec::from_iter(keys.filter_map(|key| self.track_key(key, request, position, clients)));
         (!overtaken.is_empty()).then_some(Invalidation::Keys(overtaken))
+    }
+
+    /// Tracks a key that a request has read, or returns it if it is already outdated. A client in broadcast mode needs no entry, but an
+    /// invalidation can overtake its reply too.
+    fn track_key(
+        &mut self,
+        key: &[u8],
+        request: &Request,
+        position: Option<ReadPosition>,
+        clients: &Clients,
+    ) -> Option<Box<[u8]>> {
+        let tracking = clients[request.client].session.tracking()?;
+        let mut is_outdated = self.is_overtaken(key, request.accepted_at, position);
+        if tracking.mode == TrackingMode::Broadcast {
+            is_outdated = is_outdated && tracking.prefixes.iter().any(|prefix| key.starts_with(prefix));
+        } else if !is_outdated {
+            self.add(key, clients.reference(request.client));
+        }
+        is_outdated.then(|| key.into())
     }
 
     /// Applies the changes in a batch.

@@ -16,7 +16,7 @@ use crate::protocol::internal::frame::ReadLevel;
 use crate::protocol::numbers::parse_i64;
 use crate::protocol::resp::request::{Args, parse_array};
 use crate::protocol::script::{CallHead, NO_FUNCTION, NO_SCRIPT, SHORT_SOURCE_BYTES_MAX, ScriptFlags, Sha, is_publish};
-use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer, TrackingMode};
+use crate::proxy::clients::{Acceptance, Answer, PortRole, RequestKey, ScriptAnswer};
 use crate::proxy::process::{Callee, ClientId, are_tagged};
 use crate::proxy::routing::{Backend, Destination, Router, advise_once, prefer_run};
 use crate::topology::gates::LOGGED_MESSAGES_FROM;
@@ -109,8 +109,7 @@ impl Scripts {
             home: (key_count == 0 && !(in_multi && is_unplaced)).then(|| database.slot(&callee.sha.hex())),
             may_move: is_unplaced && !in_multi && may_stray && router.backend.forwards_calls(),
             is_traced: !in_multi && router.core.env.server_state().is_monitored(),
-            reports_reads: B::HAS_MESSAGES
-                && client.session.tracking().is_some_and(|it| it.mode != TrackingMode::Broadcast),
+            reports_reads: B::HAS_MESSAGES && client.session.tracking().is_some(),
             may_lock: B::COORDINATES,
             shortage: None,
             subscribers: &[],

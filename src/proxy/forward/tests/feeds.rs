@@ -194,6 +194,21 @@ mod invalidations {
     }
 
     #[test]
+    fn a_broadcast_invalidation_is_repeated_behind_the_value_that_it_has_overtaken() {
+        let mut story = Story::new();
+        let client = story.w.client();
+        story.w.send_together(client, "HELLO 3; CLIENT TRACKING ON BCAST");
+        story.sync(0..3);
+        story.w.send_together(client, "GET @b");
+        let read = story.w.take(1);
+        story.change();
+        assert!(story.w.read(client).contains("invalidate"));
+        story.w.reply(1, &read, 10, "$3\r\nold\r\n");
+        story.sync(0..3);
+        assert!(story.w.read(client).split_once("old").unwrap().1.contains("invalidate"));
+    }
+
+    #[test]
     fn a_reply_follows_the_invalidations_of_other_shards() {
         let mut story = Story::new();
         story.w.send_together(story.cache, "GET @a");
