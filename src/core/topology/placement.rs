@@ -241,6 +241,11 @@ pub fn shuffled(seed: u64, site: SiteIndex) -> u64 {
 }
 
 impl Catalog {
+    /// Like [`first_members`](Self::first_members), on the assumption that all nodes respond and have enough capacity.
+    pub fn first_members_by_count(&self, file: &ShardsConfig) -> FirstMembers {
+        self.first_members(file, |_, _| Avoidance::None)
+    }
+
     /// Places the automatic shards that a file adds. `avoidance` rates a node for a number of them.
     pub fn first_members(&self, file: &ShardsConfig, avoidance: impl Fn(&NodeName, u32) -> Avoidance) -> FirstMembers {
         let mut layout = Layout::of_file(file);

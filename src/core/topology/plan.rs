@@ -161,7 +161,7 @@ pub fn accepting(catalog: &Catalog, file: &ShardsConfig) -> (Catalog, CatalogOut
     if let Some(reason) = catalog.unconfirmed_opening(file) {
         return (after, CatalogOutcome::Refused { version: catalog.version, reason });
     }
-    let first_members = catalog.first_members(file, |_, _| super::placement::Avoidance::None);
+    let first_members = catalog.first_members_by_count(file);
     let outcome = after.apply_as_checked(&file.text, "plan", &first_members);
     (after, outcome)
 }

@@ -17,7 +17,7 @@ use super::slots::{SlotChange, SlotPremise};
 use crate::topology::config::{REDO_ON_ACCEPTED, Risk, unconfirmed_opening};
 use crate::topology::gates::WRITE_PAUSES_FROM;
 use crate::topology::history::CONFIRMATIONS_FROM;
-use crate::topology::placement::{Avoidance, FirstMembers};
+use crate::topology::placement::FirstMembers;
 use crate::topology::{
     Catalog, DatabaseSet, Incarnation, Level, LogIndex, NodeName, ReplicaId, Revision, ShardId, ShardsConfig, SlotRange,
 };
@@ -188,7 +188,7 @@ impl Catalog {
 
     /// The catalog after accepting this file, or `None` if the file would not change it.
     pub fn after(&self, wanted: &ShardsConfig) -> Option<Self> {
-        self.after_placing(wanted, &self.first_members(wanted, |_, _| Avoidance::None))
+        self.after_placing(wanted, &self.first_members_by_count(wanted))
     }
 
     /// Like [`after`](Self::after), with these nodes for its new automatic shards.
@@ -212,7 +212,7 @@ impl Catalog {
     pub fn proposal(&self, text: impl Into<String>, origin: impl Into<String>) -> CatalogCommand {
         let (text, origin) = (text.into(), origin.into());
         let file = ShardsConfig::parse(&text, &origin);
-        let first_members = file.map(|file| self.first_members(&file, |_, _| Avoidance::None)).unwrap_or_default();
+        let first_members = file.map(|file| self.first_members_by_count(&file)).unwrap_or_default();
         let drained_at = self.respreading.map(|_| self.revision);
         CatalogCommand::ProposeConfig { text, origin, level: self.level, first_members, drained_at }
     }

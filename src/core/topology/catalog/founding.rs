@@ -6,7 +6,6 @@ use super::autopilot::AutopilotRecord;
 use super::memory::MemoryRecord;
 use crate::topology::assignment::apportion;
 use crate::topology::config::CATALOG_NAME;
-use crate::topology::placement::Avoidance;
 use crate::topology::{
     Catalog, ClusterId, Epoch, Incarnation, LogIndex, NodeName, NodeRecord, ReplicaId, ReplicaRecord, Revision,
     SLOT_COUNT, ShardConfig, ShardId, ShardName, ShardRecord, ShardSettings, ShardsConfig, SlotRange,
@@ -66,7 +65,7 @@ impl Catalog {
         let settings = ShardSettings { weight: 0, automatic_voters: config.automatic_catalog() };
         catalog.add_shard(ShardName::new(CATALOG_NAME), settings, &config.first_catalog_members());
         catalog.shards[0].birth.truncate(1);
-        let shards = catalog.placed_shards(config, &catalog.first_members(config, |_, _| Avoidance::None));
+        let shards = catalog.placed_shards(config, &catalog.first_members_by_count(config));
         for ShardConfig { name, nodes, settings } in shards.expect("a valid file has nodes for all replicas") {
             catalog.add_shard(name, settings, &nodes);
         }

@@ -31,7 +31,7 @@ use crate::protocol::internal::frame::RefusalReason;
 use crate::topology::compact::CollectMap;
 use crate::topology::config::{AccessConfig, CATALOG_NAME};
 use crate::topology::history::LAST_PRICED;
-use crate::topology::placement::{Avoidance, FirstMembers};
+use crate::topology::placement::FirstMembers;
 use crate::topology::{
     Catalog, CatalogCommand, CatalogOutcome, Level, NodeName, Revision, ShardName, ShardsConfig, ShardsFile,
 };
@@ -169,7 +169,7 @@ fn led_catalog(node: &Node) -> Option<&Catalog> {
 fn needs(node: &Node, text: &str, first_members: Option<FirstMembers>) -> Option<Needs> {
     let config = ShardsConfig::parse(text, "shards.toml").ok()?;
     let catalog = led_catalog(node)?;
-    let first_members = first_members.unwrap_or_else(|| catalog.first_members(&config, |_, _| Avoidance::None));
+    let first_members = first_members.unwrap_or_else(|| catalog.first_members_by_count(&config));
     let after = catalog.after_placing(&config, &first_members)?;
     let mut needs = Needs::of(catalog, &after);
     if !first_members.is_empty() {
