@@ -1,9 +1,10 @@
 //! Pub/sub messages, keyspace events and invalidations across proxies.
 
 use std::io::{Read, Write};
+use std::time::Instant;
 
 use crate::support::line::Line;
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, PATIENCE, until};
 
 const ALL: &[usize] = &[1, 2, 3];
 
@@ -305,7 +306,10 @@ fn a_cache_never_keeps_the_half_of_an_mset_whose_other_half_it_has_read() {
         get(cached, cached);
         writer.send(&format!("MSET {read} {number} {cached} {number}"));
         let (mut value, mut is_invalidated) = (String::new(), false);
+        // Without the pauses of `until`, because the second half follows very soon.
+        let deadline = Instant::now() + PATIENCE;
         while value != number.to_string() {
+            assert!(Instant::now() < deadline, "{read} is {value} instead of {number}");
             let (reply, was_invalidated) = get(read, cached);
             (value, is_invalidated) = (reply, is_invalidated || was_invalidated);
         }
