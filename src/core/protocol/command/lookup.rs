@@ -70,7 +70,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// A few names are too long for the index.
+/// A few names are too long for the index. None is too short.
 #[cold]
 fn lookup_long(name: &[u8]) -> Option<&'static CommandSpec> {
     COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
@@ -223,13 +223,36 @@ impl Index {
 
 #[inline]
 fn fold(name: &[u8]) -> Option<u128> {
-    if name.len() > NAME_BYTES_MAX {
-        return None;
-    }
-    let mut bytes = [0; NAME_BYTES_MAX];
-    bytes[..name.len()].copy_from_slice(name);
-    bytes.make_ascii_lowercase();
-    Some(u128::from_le_bytes(bytes))
+    let packed = match name.len() {
+        2..4 => pack::<2>(name),
+        4..8 => pack::<4>(name),
+        8..=NAME_BYTES_MAX => pack::<8>(name),
+        _ => None,
+    };
+    packed.map(to_lower_case)
+}
+
+/// Converts all bytes at once. Each sum carries into a byte's top bit if the byte has reached that letter.
+#[inline(always)]
+const fn to_lower_case(bytes: u128) -> u128 {
+    const ONES: u128 = u128::MAX / 0xff;
+    let ascii = bytes & (0x7f * ONES);
+    let from_a = ascii + (0x80 - b'A' as u128) * ONES;
+    let after_z = ascii + (0x7f - b'Z' as u128) * ONES;
+    let upper_case = from_a & !after_z & !bytes & (0x80 * ONES);
+    bytes | upper_case >> 2
+}
+
+/// Reads a name of `N` to `2 * N` bytes with two loads, which may overlap. A copy of variable length would go through memory, and the load
+/// behind it would stall.
+#[inline(always)]
+fn pack<const N: usize>(name: &[u8]) -> Option<u128> {
+    let load = |chunk: &[u8; N]| {
+        let mut bytes = [0; NAME_BYTES_MAX];
+        bytes[..N].copy_from_slice(chunk);
+        u128::from_le_bytes(bytes)
+    };
+    Some(load(name.first_chunk()?) | load(name.last_chunk()?) << (8 * (name.len() - N)))
 }
 
 const fn place_of(folded: u128) -> usize {
@@ -253,6 +276,20 @@ mod tests {
         }
         for unknown in ["", "\0", "g", "gett", "get\0", "averyveryverylongname", "lpusk", "@et"] {
             assert!(lookup(unknown.as_bytes()).is_none(), "{unknown:?}");
+        }
+    }
+
+    #[test]
+    fn folding_lowers_any_byte_at_any_position() {
+        for length in 2..=NAME_BYTES_MAX {
+            for (at, byte) in (0..length).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let mut padded = *b"aZ@[`{\xc1\xff\x7fAz.09_M";
+                padded[length..].fill(0);
+                padded[at] = byte;
+                let folded = fold(&padded[..length]);
+                padded.make_ascii_lowercase();
+                assert_eq!(folded, Some(u128::from_le_bytes(padded)), "{padded:?}");
+            }
         }
     }
 
