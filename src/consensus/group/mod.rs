@@ -398,8 +398,15 @@ impl Group {
     }
 
     /// Whether this replica leads and has committed an entry of its term: only then does it know what is committed.
+    #[inline]
     pub fn leads_surely(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term() && !self.relay.is_on()
+        let raft = &self.raw.raft;
+        // Every read asks this. An applied entry is committed, and its term needs no lookup in the log.
+        let has_applied_own_entry = self.raw.store().applied().term.0 == raft.term;
+        debug_assert!(raft.state != StateRole::Leader || !has_applied_own_entry || raft.commit_to_current_term());
+        raft.state == StateRole::Leader
+            && (has_applied_own_entry || raft.commit_to_current_term())
+            && !self.relay.is_on()
     }
 
     /// This replica's period of leadership, provided that no other can be elected before the election timeout: no leadership transfer has

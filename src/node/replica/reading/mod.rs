@@ -464,6 +464,7 @@ impl ReadPath {
             return true;
         }
         let mut count = 0_usize;
+        let mut now = None;
         while let Some(read) = self.waiting.pop_ready(applied) {
             if count.is_multiple_of(PREFETCHED_ENTRIES) {
                 prefetch(cx.log.keyspace(), self.waiting.ready(applied));
@@ -487,7 +488,8 @@ impl ReadPath {
             }
             // Use the log time of the preceding writes. Logging a tick to settle more expiries would put it after its client's later
             // writes.
-            let clock = if read.after_writes { cx.log.machine().log_time() } else { cx.clock() };
+            let clock =
+                if read.after_writes { cx.log.machine().log_time() } else { *now.get_or_insert_with(|| cx.clock()) };
             if !self.answer(asked, clock, migration, cx) {
                 self.refuse_behind(&[read.ticket], cx);
             }
