@@ -31,7 +31,7 @@ const OVERTAKEN_AFTER: Duration = Duration::from_millis(20);
 const SCAN_BYTES: u64 = 2 * memory_hook::STEP_BYTES as u64;
 
 /// Parses the body of a read. If it `covers` all keys, it starts with the slots to cover.
-#[inline]
+#[inline(always)]
 pub fn parse_read<'a>(body: &'a [u8], covers: bool, spans: &'a mut Vec<Span>) -> Option<(Option<SlotRuns>, Args<'a>)> {
     spans.clear();
     let (wanted, body) = if covers {

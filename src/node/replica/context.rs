@@ -123,7 +123,7 @@ impl Context<'_, '_> {
     }
 
     /// Sends the reply to the request that was just executed, which is in the turn's buffer.
-    #[inline]
+    #[inline(always)]
     pub fn reply(&mut self, ticket: Ticket, index: LogIndex) {
         if self.log.take_read_nothing() {
             self.turn.answers.read_nothing(ticket);

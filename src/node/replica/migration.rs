@@ -116,6 +116,7 @@ impl Migration {
 
     /// Whether the proxy knows a newer epoch of the slot than this replica. If so, a reply from here could be older than what the client
     /// has already seen.
+    #[inline]
     pub(super) fn is_behind(&self, at: SlotEpoch, log: &AppliedLog) -> bool {
         let Some(keyspace) = log.keyspace() else { return false };
         let known = keyspace.owns(at.slot).or_else(|| self.location(at.slot, log).map(|w| w.epoch));

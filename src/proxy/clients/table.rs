@@ -283,6 +283,7 @@ impl<B: BackendState> ClientTable<B> {
         self[id].enlist(requests, key);
     }
 
+    #[inline(always)]
     fn deliver_ready(&mut self, requests: &mut Requests<B>, id: ClientId, now: Moment) {
         let client = &mut self.slab[id.index()];
         while let Some(key) = client.oldest().filter(|key| requests[*key].state == State::Ready) {

@@ -101,7 +101,7 @@ impl RaftShards {
 
     /// Ends a request that has left its queue. Returns whether the frontend must deliver the reply, which is not so for
     /// the backend's own requests.
-    #[inline]
+    #[inline(always)]
     pub fn finish(&mut self, core: &mut Core, key: RequestKey, body: &[u8]) -> bool {
         let request = &core.requests[key];
         let (client, is_wait) = (request.client, matches!(request.backend.kind, PendingKind::Block));

@@ -26,6 +26,7 @@ pub const NODES_LOST_MAX: u8 = 2;
 
 impl RaftShards {
     /// Dispatches as many requests from a client's queue as possible.
+    #[inline]
     pub(super) fn dispatch(&mut self, core: &mut Core, client_id: ClientId, at: usize) {
         let client = &core.clients[client_id];
         if client.backend.checked_at == self.nodes.routing.changes() && !client.backend.queues[at].has_misplaced() {
@@ -397,6 +398,7 @@ impl RaftShards {
     }
 
     /// Updates the node's in-flight count when a dispatched request comes back.
+    #[inline]
     pub(super) fn end_in_flight(&mut self, core: &mut Core, key: RequestKey) {
         let request = &core.requests[key];
         if !request.is_idle() {
@@ -437,7 +439,7 @@ impl RaftShards {
     }
 
     /// Appends a request to its queue, and dispatches it if possible.
-    #[inline]
+    #[inline(always)]
     pub(super) fn enter_queue(&mut self, core: &mut Core, request_key: RequestKey) {
         let client_id = core.requests[request_key].client;
         if self.may_be_misplaced(core, client_id)

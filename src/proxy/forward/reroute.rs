@@ -93,6 +93,7 @@ impl RaftShards {
     }
 
     /// Whether the client may have misplaced requests.
+    #[inline]
     pub(super) fn may_be_misplaced(&self, core: &Core, client_id: ClientId) -> bool {
         let client = &core.clients[client_id];
         client.backend.checked_at != self.nodes.routing.changes() || !client.backend.misplaced.is_empty()

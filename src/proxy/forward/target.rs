@@ -9,6 +9,7 @@ use crate::random::Random;
 use crate::topology::LogTime;
 
 /// Chooses the node for a queue's next request, if one is available.
+#[inline(always)]
 pub(super) fn target(
     routing: &RoutingTable,
     queue: &RequestQueue,

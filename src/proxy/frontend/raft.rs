@@ -313,6 +313,7 @@ impl Frontend<RaftShards> {
         Ok(())
     }
 
+    #[inline(always)]
     fn receive_message(
         &mut self,
         node: NodeIndex,

@@ -76,7 +76,7 @@ impl<B: Backend> Router<B> {
     }
 
     /// Dispatches a command or a transaction that is being accepted, on its own or in a batch.
-    #[inline]
+    #[inline(always)]
     pub fn enqueue_to(&mut self, key: RequestKey, destination: Destination) {
         let is_batching = B::COORDINATES && self.core.clients[self.core.requests[key].client].order.is_batching();
         match destination {

@@ -218,6 +218,7 @@ impl RoutingTable {
     }
 
     /// The owner of a slot as far as known.
+    #[inline]
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         self.slots.owner(slot)
     }

@@ -49,6 +49,7 @@ impl Default for Slots {
 
 impl Slots {
     /// The owner of a slot as far as known.
+    #[inline]
     pub fn owner(&self, slot: Slot) -> Option<ShardIndex> {
         Some(self.ownership(slot).owner).filter(|owner| *owner != ShardIndex::NONE)
     }

@@ -181,6 +181,7 @@ pub enum FrameError {
     Malformed(&'static str),
 }
 
+#[inline]
 fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }
