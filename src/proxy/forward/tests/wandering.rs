@@ -208,6 +208,10 @@ impl Cluster {
             let reply = batch::encode_reply(batch::Pace::Singly, &[]);
             return self.answer(w, at, got, 1, str::from_utf8(&reply).unwrap());
         }
+        if matches!(got.write(), Some(WriteKind::Cancel { .. })) {
+            // It acknowledges a large reply, and has no other effect.
+            return self.answer(w, at, got, 1, "+OK\r\n");
+        }
         let identity = got.identity().unwrap();
         let mut spans = Vec::new();
         let mut pieces = Vec::new();
