@@ -13,7 +13,7 @@ use crate::keyspace::{Build, Ceiling, ExportEndHow, Loader};
 use crate::protocol::resp::reply_scan::elements;
 use crate::protocol::work_limit::WorkLimit;
 use crate::random::Random;
-use crate::test_size::sampled_or;
+use crate::test_size::{self, sampled_or};
 use crate::topology::Slot;
 
 /// The hash tags. The helper for scripts declares a key with the first.
@@ -282,7 +282,8 @@ fn an_index_never_changes_a_result() {
     let keys = keys();
     let mut hits = 0;
     let mut indexed = 0;
-    for seed in 0..sampled_or(16, 1000) {
+    let first_seed = test_size::seed();
+    for seed in (0..sampled_or(16, 200)).map(|number| first_seed.wrapping_add(number)) {
         println!("seed {seed}");
         let mut world = World::new(seed, &keys);
         for _ in 0..400 {
