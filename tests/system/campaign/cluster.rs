@@ -252,6 +252,7 @@ impl Cluster {
             self.upgrade_node(node)?;
         }
         for proxy in (0..PROXIES).filter(|proxy| self.is_old(&self.proxies[*proxy])).collect::<Vec<_>>() {
+            self.proxy_deaths.push((proxy, Instant::now()));
             self.proxies[proxy].process = None;
             self.start_proxy(proxy)?;
         }
