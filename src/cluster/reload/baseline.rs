@@ -83,7 +83,9 @@ impl Baseline {
                 )
             });
         };
-        let changes = named(edit.undoes(&baseline, &catalog.accepted()?))?;
+        // A current copy may differ from the accepted text, such as by a default that it spells out.
+        let accepted = catalog.accepted().filter(|accepted| accepted.difference(&baseline).is_some())?;
+        let changes = named(edit.undoes(&baseline, &accepted))?;
         Some(format!(
             "this copy was last current at version {}, and the edit would undo {changes}: {REDO_AND_RAISE}. To undo that on \
              purpose, add the line `base = {version}` below `version`",
@@ -173,5 +175,16 @@ mod tests {
         assert_eq!(start().refusal(&Catalog { restored_from: Some(catalog.cluster), ..other }, &stale), None);
         start().record(catalog.cluster, &accepted);
         assert_eq!(start().refusal(&catalog, &stale), None, "the copy was current");
+    }
+
+    #[test]
+    fn a_copy_that_only_spells_out_a_default_is_current() {
+        let home = tempfile::tempdir().unwrap();
+        let mut baseline = Baseline::of(&home.path().join("shards.toml"));
+        let catalog = Catalog::found(ClusterId(1), 0, &file("version = 1", &[]), &BTreeMap::new());
+        let with_weight = |head| ShardsConfig::parse(&format!("{}weight = 1\n", file(head, &[]).text), "f").unwrap();
+        assert_eq!(catalog.conflict(&with_weight("version = 1")), None);
+        baseline.record(catalog.cluster, &with_weight("version = 1"));
+        assert_eq!(baseline.refusal(&catalog, &with_weight("version = 2")), None);
     }
 }
