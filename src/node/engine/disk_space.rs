@@ -224,6 +224,7 @@ impl Engine {
             };
             replica.set_room(ShardRoom {
                 room: own.min(majority),
+                of_majority: majority,
                 is_elsewhere: own < Room::Enough && is_elsewhere,
                 needs_full_voters: majority == Room::Nothing && replica.group().votes(),
             });

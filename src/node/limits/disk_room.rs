@@ -45,8 +45,10 @@ impl Room {
 /// Which writes a shard's leader may accept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardRoom {
-    /// The space on the disks that a commit needs.
+    /// The space on the disks that a commit needs: this node's, and those of a majority.
     pub room: Room,
+    /// The space that a majority of the voters has. Only a lack of this fails a write.
+    pub of_majority: Room,
     /// Whether another voter has more space and should lead.
     pub is_elsewhere: bool,
     /// Whether this replica votes, and nothing can commit without a voter whose disk is full.

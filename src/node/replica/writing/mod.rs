@@ -81,7 +81,7 @@ impl Admission {
     pub fn shortage(&self) -> Option<Shortage> {
         match self.memory.verdict(Demand::GROWTH) {
             Verdict::Reject(Shortage::CriticalMemory) => Some(Shortage::CriticalMemory),
-            _ if self.room.room < Room::Enough => Some(Shortage::Disk),
+            _ if self.room.of_majority < Room::Enough => Some(Shortage::Disk),
             Verdict::Reject(shortage) => Some(shortage),
             Verdict::Admit | Verdict::Wait(_) => None,
         }

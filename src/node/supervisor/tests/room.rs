@@ -2,12 +2,30 @@
 
 use super::*;
 use crate::node::limits::disk_room::Room;
+use crate::protocol::errors::DISK_FULL;
 use crate::protocol::internal::frame::ReadLevel;
-use crate::protocol::internal::request_kind::{Named, RequestKind, WriteKind};
+use crate::protocol::internal::request_kind::{Named, RequestKind, TxnKind, WriteKind};
 
 const MIB: u64 = 1 << 20;
 
 impl Cluster {
+    /// Three nodes, of which the first leads [`A`] and the second [`B`].
+    fn with_two_shards() -> Self {
+        let mut trio = Self::new(3, 2, EngineOptions::default());
+        trio.adopt_level(Level::NEWEST);
+        trio.ticks(8);
+        trio
+    }
+
+    /// The reply to an `MSET` of a key in each shard.
+    fn write_across_shards(&mut self) -> &str {
+        let (of_a, of_b) = (self.key_of(A), self.key_of(B));
+        let kind = RequestKind::CrossShard(TxnKind { named: named(self.wall()), is_transaction: false });
+        let id = self.ask(0, &["MSET", &of_a, "a", &of_b, "b"], |head| head.kind = kind);
+        self.exchange();
+        self.reply(id).unwrap()
+    }
+
     /// Sets the free space on each node's disk. The nodes judge it at the next tick, and their peers' engines learn of it one tick later.
     fn disks_have(&mut self, mib: [u64; 3]) {
         for (node, mib) in self.nodes.iter_mut().zip(mib) {
@@ -85,6 +103,24 @@ fn a_leader_on_a_full_disk_gives_way_to_one_with_room() {
     assert_eq!(trio.outcome(1, SET), Err(RefusalReason::DiskFull), "most have no room");
     trio.disks_have([20, 500, 500]);
     assert_eq!(trio.outcome(1, SET).unwrap(), "+OK\r\n");
+}
+
+#[test]
+fn a_cross_shard_write_succeeds_if_only_the_disk_of_a_leader_is_nearly_full() {
+    let mut trio = Cluster::with_two_shards();
+    trio.disks_have([33, 500, 500]);
+    // The disk fills between two ticks, so the leader has not begun its transfer yet.
+    let (key, value) = (trio.key_of(A), "v".repeat(100_000));
+    let refusal = (0..30).find_map(|_| trio.outcome(0, &["SET", &key, &value]).err());
+    assert_eq!(refusal, Some(RefusalReason::Busy));
+    assert_eq!(trio.write_across_shards(), "+OK\r\n");
+}
+
+#[test]
+fn a_cross_shard_write_fails_if_most_disks_are_nearly_full() {
+    let mut trio = Cluster::with_two_shards();
+    trio.disks_have([20, 20, 20]);
+    assert_eq!(trio.write_across_shards(), format!("-{DISK_FULL}\r\n"));
 }
 
 #[test]
