@@ -1,6 +1,6 @@
 //! Clients with TLS, at proxies and at nodes.
 
-use std::io::{BufRead, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::Command;
@@ -369,6 +369,8 @@ fn a_thousand_handshakes_that_stop_and_a_slow_sender_disturb_nobody() {
 #[test]
 #[cfg(debug_assertions)]
 fn a_tls_1_2_connection_that_has_used_up_its_keys_gets_a_reply_for_each_write() {
+    use std::io::BufRead;
+
     let authority = Authority::new();
     let dir = authority.issue("server", 90);
     let cluster = Cluster::start(1, &[&[1]], &[]);
