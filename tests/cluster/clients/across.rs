@@ -3,6 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use pontoon::protocol::script::registry_slot;
+use pontoon::topology::Slot;
 use redis::{Connection, FromRedisValue, RedisResult, cmd};
 use serde_json::Value;
 
@@ -13,9 +15,16 @@ fn ask<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     cmd(words[0]).arg(&words[1..]).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
+fn keys() -> impl Iterator<Item = String> {
+    (0..).map(|number| format!("k{number}"))
+}
+
+fn shard_of(cluster: &Cluster, key: &str) -> Value {
+    serde_json::from_slice::<Value>(&cluster.run(&["where", key, "--json"]).stdout).unwrap()["shard"].take()
+}
+
 fn key_of(cluster: &Cluster, shard: &str) -> String {
-    let place = |key: &str| serde_json::from_slice::<Value>(&cluster.run(&["where", key, "--json"]).stdout).unwrap();
-    (0..).map(|number| format!("k{number}")).find(|key| place(key)["shard"] == shard).unwrap()
+    keys().find(|key| shard_of(cluster, key) == shard).unwrap()
 }
 
 fn transfer(connection: &mut Connection, from: &str, to: &str) -> RedisResult<Option<(i64, i64)>> {
@@ -153,8 +162,13 @@ fn the_locks_of_a_lost_shard_are_shown_and_ended() {
 
 #[test]
 fn reads_over_several_shards_of_scripts_and_of_waiting_entries_stay_out_of_the_log() {
-    let cluster = Cluster::start_patient(2, &[&[1], &[2]], &[]);
-    let [a, b] = ["a", "b"].map(|shard| format!("{{{}}}", key_of(&cluster, shard)));
+    let cluster = Cluster::start_patient(3, &[&[1], &[2], &[3]], &[]);
+    // The registry's shard is left out, because it logs several entries per second while a script is in use.
+    let beside_registry = keys().find(|key| Slot::of_key(key.as_bytes()) == registry_slot()).unwrap();
+    let of_registry = shard_of(&cluster, &beside_registry);
+    let shards: [&str; 2] =
+        Vec::from_iter(["a", "b", "c"].into_iter().filter(|it| of_registry != *it)).try_into().unwrap();
+    let [a, b] = shards.map(|shard| format!("{{{}}}", key_of(&cluster, shard)));
     let client = &mut cluster.connect();
     for (tag, first) in [(&a, 0), (&b, 10)] {
         for (name, count) in [("short", 20), ("long", 20_000)] {
@@ -163,7 +177,7 @@ fn reads_over_several_shards_of_scripts_and_of_waiting_entries_stay_out_of_the_l
         cmd("PFADD").arg(format!("{tag}log")).arg(Vec::from_iter(first..first + 20)).exec(client).unwrap();
         ask::<()>(client, &format!("XADD {tag}stream 1-1 f v"));
     }
-    let applied = || ["a", "b"].map(|shard| cluster.shard(shard)["replicas"][0]["applied"].as_u64().unwrap());
+    let applied = || shards.map(|shard| cluster.shard(shard)["replicas"][0]["applied"].as_u64().unwrap());
     let before = applied();
     const ROUNDS: u64 = 50;
     for _ in 0..ROUNDS {
@@ -179,7 +193,7 @@ fn reads_over_several_shards_of_scripts_and_of_waiting_entries_stay_out_of_the_l
             assert_eq!(ask::<u32>(client, &format!("{name} {source} 2 {a}short {other}long")), 20_020);
         }
     }
-    // The script's source and the shards' clocks take a few entries.
+    // The shards' clocks take a few entries.
     let logged: u64 = applied().iter().zip(before).map(|(now, before)| now - before).sum();
     assert!(logged < ROUNDS / 2, "{logged} entries");
     for line in [format!("READ.COPY {a}short 100"), format!("READ.HOST x y {a}short")] {
