@@ -172,6 +172,12 @@ impl Cluster {
         found.unwrap_or_else(|| panic!("no shard {name} in {status}"))
     }
 
+    /// The name of the shard that has a key.
+    pub fn shard_of(&self, key: &str) -> String {
+        let place: Value = serde_json::from_slice(&self.run(&["where", key, "--json"]).stdout).unwrap();
+        place["shard"].as_str().unwrap_or_else(|| panic!("no shard in {place}")).to_owned()
+    }
+
     /// The node that leads a shard.
     pub fn leader(&self, shard: &str) -> String {
         until("a leader", || {

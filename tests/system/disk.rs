@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use serde_json::Value;
-
 use crate::support::{
     Cluster, ConfigFile, Process, await_rebuilt, check_all, config_text, free_ports, newest, under_load, until, verify,
     wipe,
@@ -211,8 +209,7 @@ fn a_state_without_room_on_the_disk_leaves_its_node_serve_and_comes_when_there_i
     // More than the small disk takes besides the log, in one of two shards.
     let value = vec![b'v'; 1 << 20];
     (0..60).for_each(|number| set(&mut connection, format!("{{big}}:{}", number % 30), &value));
-    let place: Value = serde_json::from_slice(&cluster.run(&["where", "{big}", "--json"]).stdout).unwrap();
-    let [large, small] = if place["shard"] == "a" { ["a", "b"] } else { ["b", "a"] };
+    let [large, small] = if cluster.shard_of("{big}") == "a" { ["a", "b"] } else { ["b", "a"] };
     wipe(&mut cluster, "n2");
     let disk = SmallDisk::mount(&cluster.data("n2"));
     let began = Instant::now();

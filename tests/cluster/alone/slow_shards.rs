@@ -18,8 +18,7 @@ fn client(cluster: &Cluster) -> Client {
 fn tags(cluster: &Cluster, shards: usize) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for tag in (0..1000).map(|number| format!("{{{number}}}")) {
-        let place: Value = serde_json::from_slice(&cluster.run(&["where", &tag, "--json"]).stdout).unwrap();
-        found.insert(place["shard"].as_str().unwrap().to_owned(), tag);
+        found.insert(cluster.shard_of(&tag), tag);
         if found.len() == shards {
             return found;
         }

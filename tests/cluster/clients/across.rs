@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use pontoon::protocol::script::registry_slot;
 use pontoon::topology::Slot;
 use redis::{Connection, FromRedisValue, RedisResult, cmd};
-use serde_json::Value;
 
 use crate::support::{Cluster, Stop, until};
 
@@ -19,12 +18,8 @@ fn keys() -> impl Iterator<Item = String> {
     (0..).map(|number| format!("k{number}"))
 }
 
-fn shard_of(cluster: &Cluster, key: &str) -> Value {
-    serde_json::from_slice::<Value>(&cluster.run(&["where", key, "--json"]).stdout).unwrap()["shard"].take()
-}
-
 fn key_of(cluster: &Cluster, shard: &str) -> String {
-    keys().find(|key| shard_of(cluster, key) == shard).unwrap()
+    keys().find(|key| cluster.shard_of(key) == shard).unwrap()
 }
 
 fn transfer(connection: &mut Connection, from: &str, to: &str) -> RedisResult<Option<(i64, i64)>> {
@@ -165,7 +160,7 @@ fn reads_over_several_shards_of_scripts_and_of_waiting_entries_stay_out_of_the_l
     let cluster = Cluster::start_patient(3, &[&[1], &[2], &[3]], &[]);
     // The registry's shard is left out, because it logs several entries per second while a script is in use.
     let beside_registry = keys().find(|key| Slot::of_key(key.as_bytes()) == registry_slot()).unwrap();
-    let of_registry = shard_of(&cluster, &beside_registry);
+    let of_registry = cluster.shard_of(&beside_registry);
     let shards: [&str; 2] =
         Vec::from_iter(["a", "b", "c"].into_iter().filter(|it| of_registry != *it)).try_into().unwrap();
     let [a, b] = shards.map(|shard| format!("{{{}}}", key_of(&cluster, shard)));

@@ -122,10 +122,7 @@ fn scripts_find_their_shard_and_do_without_the_other() {
     talk(&second, &[(&["EVALSHA", &sha, "1", "k0"], "-NOSCRIPT"), (&["FCALL", "f", "0"], ":1")]);
 
     // The first proxy has not heard from the registry since its flush, and cannot now.
-    let is_of_a = |key: &str| {
-        let found = cluster.run(&["where", key, "--json"]).stdout;
-        serde_json::from_slice::<serde_json::Value>(&found).unwrap()["shard"] == "a"
-    };
+    let is_of_a = |key: &str| cluster.shard_of(key) == "a";
     let has_registry = is_of_a("db16");
     let key = keys.iter().find(|key| is_of_a(key) != has_registry).unwrap();
     cluster.nodes.get_mut(if has_registry { "n1" } else { "n2" }).unwrap().kill();

@@ -73,8 +73,7 @@ fn every_entry_comes_once_while_its_leader_dies_and_its_slot_moves() {
     let mut control = connect(address);
     let create = cmd("XGROUP").arg(&["CREATE", "s", "g", "$", "MKSTREAM"]).clone();
     until("streams are there", || create.exec(&mut control).map_err(|error| error.to_string()));
-    let place: serde_json::Value = serde_json::from_slice(&cluster.run(&["where", "s", "--json"]).stdout).unwrap();
-    let home = place["shard"].as_str().unwrap_or_else(|| panic!("{place}")).to_owned();
+    let home = cluster.shard_of("s");
     let add = |connection: &mut Connection, number: u64| cmd("XADD").arg(&["s", "*", "n"]).arg(number).exec(connection);
     let await_more = || {
         let before = added.load(Relaxed);

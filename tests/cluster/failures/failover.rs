@@ -119,13 +119,7 @@ fn the_death_of_a_leader_pauses_its_shard_only() {
     let mut cluster = Cluster::start(4, &[&[1, 2, 3], &[4]], &[]);
     cluster.start_proxy(&["--deadline-ms", "30000"]);
     let mut connection = connect(&cluster.proxies[1].address);
-    let key_of = |shard: &str| {
-        (0..).map(|n| format!("key{n}")).find(|key| {
-            let output = cluster.run(&["where", key, "--json"]);
-            let found: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-            found["shard"] == shard
-        })
-    };
+    let key_of = |shard: &str| (0..).map(|n| format!("key{n}")).find(|key| cluster.shard_of(key) == shard);
     let (in_a, in_b) = (key_of("a").unwrap(), key_of("b").unwrap());
     // The new proxy knows both shards.
     redis::cmd("DEL").arg(&in_a).arg(&in_b).exec(&mut connection).unwrap();

@@ -8,17 +8,12 @@ use redis::{Connection, RedisResult};
 use crate::support::resp::Client;
 use crate::support::{Cluster, LONGEST_DEADLINE, PATIENCE, config_text, free_ports, program, until, until_true};
 
-fn shard_of(cluster: &Cluster, key: &str) -> String {
-    let found: serde_json::Value = serde_json::from_slice(&cluster.run(&["where", key, "--json"]).stdout).unwrap();
-    found["shard"].as_str().unwrap().to_owned()
-}
-
 fn leader_of(cluster: &Cluster, key: &str) -> String {
-    cluster.leader(&shard_of(cluster, key))
+    cluster.leader(&cluster.shard_of(key))
 }
 
 fn tag_of(cluster: &Cluster, shard: &str) -> String {
-    let is_there = |tag: &String| shard_of(cluster, &format!("{{{tag}}}")) == shard;
+    let is_there = |tag: &String| cluster.shard_of(&format!("{{{tag}}}")) == shard;
     (0..).map(|number| format!("t{number}")).find(is_there).unwrap()
 }
 
