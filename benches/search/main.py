@@ -9,7 +9,7 @@ The groups below state where they differ. A row without a target serves to compa
 Needs Linux, redis-benchmark, and `pip install numpy faiss-cpu hnswlib tantivy`; --plot needs matplotlib.
 The first run of a group with text or vectors also needs Princeton University's WordNet 3.0 (Debian's wordnet-base).
 The first with vectors downloads all-MiniLM-L6-v2, and needs `pip install onnxruntime huggingface-hub 'tokenizers>=1'`.
-It embeds for several minutes, at any scale. Text, embeddings and hnswlib's indexes are cached in target/search-bench.
+It embeds for about 15 minutes, at any scale. Text, embeddings and hnswlib's indexes are cached in target/search-bench.
 
 Exits with 1 if a measurement failed. A missed target is only printed.
 
