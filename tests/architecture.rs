@@ -134,7 +134,7 @@ const FILE_LINES_MAX: usize = 700;
 /// The types with the most methods, by top-level folder. These limits may only fall, and no other type may outgrow the last.
 const LARGEST_TYPES: &[(&str, usize)] = &[
     ("node::Replica", 191),
-    ("keyspace::Keyspace", 188),
+    ("keyspace::Keyspace", 187),
     ("proxy::Frontend", 164),
     ("proxy::Router", 154),
     ("keyspace::Store", 150),

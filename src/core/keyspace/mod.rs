@@ -84,7 +84,7 @@ pub use cut::{Batch, BatchError, Cut, Difference, LackingKeys, LineFormat, Repli
 pub use entry::pack::{Pack, unpack};
 pub use entry::{Entry, ExportEndHow, Step, Victim, WaiterLink, level_of, put_rejected};
 pub use error::{EntryError, SnapshotError};
-pub use eviction::{ReadTable, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
+pub use eviction::{ReadReports, ReadTable, SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 pub use fork::{SLOW_STEPS, SlotWork, SlowLimit};
 pub use migration::{BadCursor, DataSize, Export, ExportPhase, ExportReader, Import, Next, Past, Piece};
 pub use outcome::{Applied, Read};

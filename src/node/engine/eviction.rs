@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::{Engine, PeerOutbox};
-use crate::keyspace::{Holding, ReadTable};
+use crate::keyspace::{Holding, ReadReports, ReadTable};
 use crate::net::Moment;
 use crate::node::actions::EngineAction;
 use crate::node::memory::Weight;
@@ -67,6 +67,7 @@ pub(super) struct Eviction {
     alert_until: u64,
     /// Shared by its replicas, and allocated at the first report of reads.
     early_reads: Option<ReadTable>,
+    reports: ReadReports,
 }
 
 impl Engine {
@@ -246,24 +247,27 @@ impl Engine {
     }
 
     fn tell_reads(&mut self, now: Moment, wall: LogTime) {
-        let is_told = self.shared.memory.evicts() || self.level >= IDLE_TIMES_FROM;
-        let take = |replica: &Replica| {
+        let keyspaces = self.replicas.values().filter_map(|replica| {
             let keyspace = replica.keyspace()?;
             if replica.group().leader().is_some() && replica.applied() >= replica.group().committed() {
                 keyspace.join_readers(|| replica.log().clock_at(now, wall));
             }
-            let reads = keyspace.take_reads().filter(|_| is_told)?;
-            Some((replica.shard(), replica.group().members().all().collect::<Vec<_>>(), reads))
-        };
-        for (shard, members, reads) in self.replicas().filter_map(take).collect::<Vec<_>>() {
+            Some((replica.shard(), keyspace))
+        });
+        let reports = self.eviction.reports.take(keyspaces, wall);
+        if !self.shared.memory.evicts() && self.level < IDLE_TIMES_FROM {
+            return;
+        }
+        for (shard, reads) in reports {
+            let Some(replica) = self.replicas.get(&shard) else { continue };
             let mut is_lost = false;
-            for member in members {
+            for member in Vec::from_iter(replica.group().members().all()) {
                 // A peer that is not connected accounts for the gap when it connects.
                 is_lost |= self.peers.outbox_of(member).is_some_and(|it| it.frame_bytes() >= BACKLOG_BYTES_MAX);
                 self.advise(member, Kind::Reads, shard, &reads);
             }
-            if let Some(keyspace) = self.replicas.get(&shard).and_then(|it| it.keyspace()).filter(|_| is_lost) {
-                keyspace.note_lost_report();
+            if is_lost && let Some(keyspace) = self.replicas.get(&shard).and_then(|it| it.keyspace()) {
+                self.eviction.reports.note_lost(shard, keyspace);
             }
         }
     }

@@ -27,6 +27,7 @@ use crate::topology::{Database, EvictionPolicy};
 
 use crate::keyspace::store::last_access::Stamp;
 pub use read_table::ReadTable;
+pub use reads::ReadReports;
 pub use sampling::{SAMPLES_MIN, SAMPLES_PER_VICTIM, SampledKey};
 
 /// A replica's local eviction state. Not replicated.

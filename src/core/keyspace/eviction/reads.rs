@@ -3,14 +3,17 @@
 //!
 //! A read is reported as an address and a `u8 counter`, and only if it adds information. So a hot key costs a few bytes per second.
 //!
-//! Invariant: an idle time is never overstated. A replica that has missed reads assumes that all its keys were read at that time.
+//! Invariant: an idle time is never overstated, except for the second that reports may lag. A replica that has missed
+//! reads assumes that all its keys were read at that time.
+
+use std::collections::BTreeSet;
 
 use super::{ADDRESS_BYTES, Address, Eviction};
 use crate::keyspace::store::full_key::FullKey;
 use crate::keyspace::store::last_access::Stamp;
 use crate::keyspace::store::record::Record;
 use crate::keyspace::{Keyspace, Store};
-use crate::topology::{Database, LogTime};
+use crate::topology::{Database, LogTime, ShardId};
 
 const READ_BYTES: usize = ADDRESS_BYTES + 1;
 /// The limit on unreported reads: one tick's worth at a million reads per second.
@@ -22,6 +25,59 @@ const FEW_BYTES_MAX: usize = 64 * READ_BYTES;
 const RARE_INTERVAL_MS: u64 = 512;
 /// Ends a report that has left out reads. It is not a valid address.
 const MORE_READS: [u8; READ_BYTES] = [u8::MAX; READ_BYTES];
+
+/// Collects the reports of an engine's shards.
+///
+/// Each reported read costs every other replica a lookup. So under the policies that need no access times, all shards
+/// share the limit of one. The shortest reports go first, which keeps idle times exact in quiet shards. Any other shard
+/// sends only [`MORE_READS`], which stands for all its reads until the end of the interval.
+#[derive(Debug, Default)]
+pub struct ReadReports {
+    interval: u64,
+    /// The shards that have sent `MORE_READS` in this interval.
+    overflowed: BTreeSet<ShardId>,
+}
+
+impl ReadReports {
+    /// Takes one tick's reports.
+    pub fn take<'a>(
+        &mut self,
+        shards: impl Iterator<Item = (ShardId, &'a Keyspace)>,
+        wall: LogTime,
+    ) -> Vec<(ShardId, Vec<u8>)> {
+        let interval = wall.get() / RARE_INTERVAL_MS;
+        if std::mem::replace(&mut self.interval, interval) != interval {
+            self.overflowed.clear();
+        }
+        let mut unlimited = Vec::new();
+        let mut limited = Vec::new();
+        for (shard, keyspace) in shards {
+            let Some(reads) = keyspace.take_reads() else { continue };
+            if keyspace.eviction.needs_all_reads() {
+                unlimited.push((shard, reads));
+            } else if !self.overflowed.contains(&shard) {
+                limited.push((shard, reads));
+            }
+        }
+        limited.sort_by_key(|(_, reads)| reads.len());
+        let mut bytes = 0;
+        for (shard, reads) in &mut limited {
+            bytes += reads.len();
+            if bytes > FEW_BYTES_MAX {
+                *reads = MORE_READS.to_vec();
+                self.overflowed.insert(*shard);
+            }
+        }
+        unlimited.append(&mut limited);
+        unlimited
+    }
+
+    /// Makes a shard's next report say that reads are missing, because one could not be sent.
+    pub fn note_lost(&mut self, shard: ShardId, keyspace: &Keyspace) {
+        self.overflowed.remove(&shard);
+        keyspace.eviction.reads.borrow_mut().extend_from_slice(&MORE_READS);
+    }
+}
 
 impl Eviction {
     /// A lower bound of the time since any replica has read the key.
@@ -106,11 +162,6 @@ impl Keyspace {
             reads.extend_from_slice(&MORE_READS);
         }
         Some(reads).filter(|reads| !reads.is_empty())
-    }
-
-    /// Makes the next report say that reads are missing, because one could not be sent.
-    pub fn note_lost_report(&self) {
-        self.eviction.reads.borrow_mut().extend_from_slice(&MORE_READS);
     }
 
     /// Notes that reports may have been missed, because a peer was not connected.

@@ -7,7 +7,7 @@ use super::*;
 use crate::keyspace::entry::VICTIM_BYTES;
 use crate::random::Random;
 use crate::topology::EvictionPolicy::*;
-use crate::topology::{Level, LogTime, Slot};
+use crate::topology::{Level, LogTime, ShardId, Slot};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
@@ -175,4 +175,95 @@ fn an_idle_time_covers_the_reads_of_other_replicas() {
     assert_eq!(idle(NOW_MS + 23_500, "k150"), ":3\r\n", "the report had no room for this key");
     other.join_readers(|| LogTime(NOW_MS + 30_000));
     assert_eq!(idle(NOW_MS + 31_500, "k150"), ":1\r\n", "it may have been read before this replica started");
+}
+
+/// Shards with two replicas each, of which the first serves reads.
+struct ReportingShards {
+    replicas: Vec<[Keyspace; 2]>,
+    reports: ReadReports,
+}
+
+impl ReportingShards {
+    fn new(policy: EvictionPolicy, count: usize) -> Self {
+        let filled = |_| {
+            let mut keyspace = under(policy);
+            fill(&mut keyspace, "k", 200, "");
+            keyspace
+        };
+        Self { replicas: (0..count).map(|_| [0, 1].map(filled)).collect(), reports: ReadReports::default() }
+    }
+
+    fn get(&self, shard: usize, clock: u64, keys: std::ops::Range<u64>) {
+        for key in keys {
+            read(&self.replicas[shard][0], clock, &format!("GET k{key}"));
+        }
+    }
+
+    fn take_reports(&mut self, clock: u64) -> Vec<(ShardId, Vec<u8>)> {
+        let readers = (0..).zip(&self.replicas).map(|(shard, [reader, _])| (ShardId(shard), reader));
+        self.reports.take(readers, LogTime(clock))
+    }
+
+    /// Returns the number of reads that the other replicas had to merge.
+    fn tick(&mut self, clock: u64) -> usize {
+        let reports = self.take_reports(clock);
+        for (shard, reads) in &reports {
+            self.replicas[shard.0 as usize][1].merge_reads(reads, LogTime(clock));
+        }
+        reports.iter().map(|(_, reads)| reads.len() / (ADDRESS_BYTES + 1)).sum()
+    }
+
+    fn idle_seconds(&self, shard: usize, clock: u64, key: u64) -> u64 {
+        read(&self.replicas[shard][1], clock, &format!("OBJECT IDLETIME k{key}"))[1..].trim().parse().unwrap()
+    }
+}
+
+/// The start of an interval of reports, about ten seconds after the keys were written.
+const READ_MS: u64 = (NOW_MS + 10_000).next_multiple_of(512);
+
+#[test]
+fn many_busy_shards_report_as_few_reads_as_one_unless_the_policy_needs_them() {
+    const SHARDS: usize = 50;
+    const TICKS: u64 = 40;
+    for policy in [Noeviction, AllkeysLru] {
+        let mut shards = ReportingShards::new(policy, SHARDS + 1);
+        shards.get(SHARDS, READ_MS, 0..1);
+        let mut merged = 0;
+        for tick in 0..TICKS {
+            let clock = READ_MS + tick * 25;
+            for shard in 0..SHARDS {
+                shards.get(shard, clock, tick * 5..(tick + 1) * 5);
+            }
+            merged += shards.tick(clock);
+        }
+        if policy == Noeviction {
+            // One marker for each shard in each of two intervals.
+            assert!(merged <= 64 * TICKS as usize + 2 * SHARDS, "{merged}");
+        } else {
+            assert_eq!(merged, 200 * SHARDS + 1);
+        }
+        let later = READ_MS + 3_400;
+        for shard in 0..SHARDS {
+            assert_eq!(shards.idle_seconds(shard, later, 199), 2, "shard {shard} under {policy:?}");
+        }
+        assert_eq!([0, 1].map(|key| shards.idle_seconds(SHARDS, later, key)), [3, 13], "the quiet shard is exact");
+    }
+}
+
+#[test]
+fn a_shard_that_overflowed_reports_again_after_the_interval_or_a_loss() {
+    let mut shards = ReportingShards::new(Noeviction, 1);
+    shards.get(0, READ_MS, 0..100);
+    assert_eq!(shards.take_reports(READ_MS).len(), 1);
+    shards.reports.note_lost(ShardId(0), &shards.replicas[0][0]);
+    shards.tick(READ_MS + 25);
+    assert_eq!(shards.idle_seconds(0, READ_MS + 1_100, 99), 1, "the lost report is made up for");
+
+    shards.get(0, READ_MS + 2_048, 0..100);
+    assert_eq!(shards.tick(READ_MS + 2_048), 1);
+    shards.get(0, READ_MS + 2_100, 100..101);
+    assert_eq!(shards.tick(READ_MS + 2_100), 0);
+    shards.get(0, READ_MS + 5_000, 101..102);
+    assert_eq!(shards.tick(READ_MS + 5_000), 1);
+    assert_eq!([100, 101].map(|key| shards.idle_seconds(0, READ_MS + 6_500, key)), [4, 1]);
 }
