@@ -101,6 +101,9 @@ fn run(kind: SourceKind, seed: u64) {
             }
             let enough = rounds.load(Relaxed) + random.random_range(1..20);
             until("some load", || if rounds.load(Relaxed) >= enough { Ok(()) } else { Err(String::new()) });
+            if matches!(victim, Victim::Proxy | Victim::RedisServer | Victim::Link) {
+                await_first_contact(&importer);
+            }
             assert!(importer.is_running(), "{}", importer.said());
             let source = &mut sources[random.random_range(0..urls.len())];
             if number == flush_at {
@@ -144,6 +147,16 @@ fn run(kind: SourceKind, seed: u64) {
     assert_equal(&shifted(theirs, 1), &contents(&mut ours, 1..4));
     assert_eq!(Vec::from_iter(contents(&mut ours, 0..1).into_keys()), [(0, "neighbor".to_owned())]);
     cluster.end();
+}
+
+/// An importer does not retry its first requests to the proxy and the sources, so that a wrong address fails immediately.
+fn await_first_contact(importer: &Importer) {
+    until("a phase after connecting", || {
+        let said = importer.said();
+        let mut readings = said.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let is_connected = readings.any(|reading| reading["phase"].as_str().is_some_and(|phase| phase != "connecting"));
+        if is_connected { Ok(()) } else { Err(said) }
+    });
 }
 
 /// Writes keys with a prefix until it is told to stop, whether the source is there or not.
